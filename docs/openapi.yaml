@@ -1265,6 +1265,45 @@ paths:
               schema: {$ref: "#/components/schemas/ReportAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
+  /v1/addresses/{service}:
+    parameters:
+      - name: service
+        in: path
+        required: true
+        description: The service that wants the IPs. The caller must be allowed to campaign for it.
+        schema: {type: string, pattern: "^service/.+"}
+        example: service/db
+    get:
+      operationId: listAddressHolders
+      tags: [services]
+      summary: List the other services that have one of these virtual IPs
+      description: Supervisors send this before they add a virtual IP.
+      x-access: rules
+      parameters:
+        - name: ips
+          in: query
+          required: true
+          description: The IPs, separated by commas.
+          schema: {type: string}
+          example: 10.0.0.100,fd00::100
+        - name: segment
+          in: query
+          description: Only services with this `segment` count. By default, those without one do.
+          schema: {type: string}
+        - {$ref: "#/components/parameters/consistency"}
+        - {$ref: "#/components/parameters/min_revision"}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The list, which is empty if the IPs are free.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/AddressesAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
   /v1/management/{service}:
     parameters:
       - name: service

@@ -57,6 +57,8 @@ mutations! {
     AckBeforeLogBegins,
     /// A follower acknowledges entries before they are on its disk (cockroachdb/cockroach#32631).
     AckBeforeSync,
+    /// A new leader adds a virtual IP that the leader of another service has.
+    AddressRivalIgnored,
     /// A restarted agent forgets that it has asked a member to shorten a lease.
     AgentForgetsShortening,
     /// A restarted agent takes a candidate out of its queue during a step.
@@ -130,6 +132,8 @@ mutations! {
     /// An expiry that a deposed leader decided by its clock revokes leases under the next leader
     /// (etcd#15247).
     ExpiryIgnoresTerm,
+    /// A host without a fence releases a container whose `ExecStop=` has failed.
+    FailedStopNeedsFence,
     /// The exit of a process also ends what was granted to other processes.
     ExitEndsAllGrants,
     /// A short extension of a timed lock ends the lock before an earlier deadline.

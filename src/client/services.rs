@@ -5,7 +5,9 @@ use quorumd_base::AgentName;
 
 use super::call::{Call, Client, ReadOptions};
 use super::error::Error;
-use super::messages::{ReportAnswer, ServiceId, ServiceReport, ServicesAnswer};
+use super::messages::{
+    AddressClaim, AddressesAnswer, ReportAnswer, ServiceId, ServiceReport, ServicesAnswer,
+};
 
 impl Client {
     /// Returns all services, virtual IPs, jobs and file sets.
@@ -33,6 +35,18 @@ impl Client {
     pub async fn remove_services_of_rule(&self, rule: &str) -> Result<ReportAnswer, Error> {
         let name = AgentName::of_rule(rule).to_string();
         self.json(&Call::new(Method::DELETE, "/v1/services/").name(name.as_bytes())).await
+    }
+
+    /// Returns the services other than `id` that have a virtual IP of `claim`.
+    #[doc(hidden)]
+    pub async fn address_holders(
+        &self,
+        id: &ServiceId,
+        claim: &AddressClaim,
+        options: &ReadOptions,
+    ) -> Result<AddressesAnswer, Error> {
+        let call = call(Method::GET, "/v1/addresses/", id).query("ips", claim.ip_list());
+        self.json(&call.query("segment", &claim.segment).read(options)).await
     }
 
     /// Says what this host does about a service. An unchanged report costs no write.

@@ -64,3 +64,4 @@ pub use single_run::{Program, RunEnd, SingleRun};
 pub use timing::{Validity, WorkKind};
 pub use unit::lifecycle::{CheckPolicy, Lifecycle, UnitCondition, UnitStep};
 pub use unit::state::UnitState;
+pub use unit::stop_command::{LastRun, StopRule};

@@ -90,6 +90,7 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
 
 /// Errors that the simulator must find, and that need a lean.
 const LEANING_ERRORS: &[(Mutation, Lean)] = &[
+    (Mutation::AddressRivalIgnored, Lean::Supervisors),
     (Mutation::AgesInVotesIgnored, Lean::Failover),
     (Mutation::BootEndsLocks, Lean::Leases),
     (Mutation::CandidateDropsLateVote, Lean::Slow),
@@ -100,6 +101,7 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::DaemonEndsReportedLease, Lean::Leases),
     (Mutation::ElectionForgetsAges, Lean::Damage),
     (Mutation::ExpiredAddressIgnored, Lean::Services),
+    (Mutation::FailedStopNeedsFence, Lean::Supervisors),
     (Mutation::FenceAcceptsFormerHolder, Lean::Leases),
     (Mutation::FenceAcceptsWaiter, Lean::Leases),
     (Mutation::FlapStopsWork, Lean::Services),

@@ -227,18 +227,87 @@ unusual_containers() {
     inside web2 timeout 30 systemctl stop quorumd-service@box
     inside web2 rm /run/refuse
     shown "a sandboxed init script that stops cleanly and refuses to start again has stopped"
+}
 
-    until_so 30 "the journal has the warning" prints 'box.service may leave' warnings quorumd-service@box
-    shown "the supervisor warns that no ExecStop= follows a failed start"
+# begin_box LINE...: runs the service box with these settings on web2, and a standby on web3.
+begin_box() {
+    service_file box 'units: [box]' "$@"
+    on_all systemctl daemon-reload
+    inside web2 systemctl start quorumd-service@box
+    until_so 30 "web2 runs the service" listed '^web2 +running' box
+    inside web3 systemctl start quorumd-service@box
+    until_so 20 "web3 is a standby" has_standbys box 1
+}
 
-    put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes \
-        'ExecStart=sh -c "docker start box"' 'ExecStop=sh -c "docker stop box"'
-    inside web2 systemctl daemon-reload
-    prints 'box.service may leave.*warning' inside web2 quorumctl service box --check
-    inside web2 sed -i 's/ExecStart=/&-/' /etc/systemd/system/box.service
-    inside web2 systemctl daemon-reload
-    lacks 'may leave' inside web2 quorumctl service box --check
-    shown "the check warns of a container that no ExecStop= would stop after a failed start"
+fails_over() {
+    until_so 30 "web3 runs the service" listed '^web3 +running' box
+    on_all timeout 30 systemctl stop quorumd-service@box
+    shown "$1"
+}
+
+unfenced_container() {
+    put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes 'ExecStart=touch /run/box' \
+        'ExecStop=test ! -e /run/busy' 'ExecStop=rm /run/box'
+    begin_box
+    inside web2 touch /run/busy
+    fails_with 'box' ctl move box --wait 2s
+    until_so 30 "the stop has failed" listed 'cannot stop on web2: the ExecStop= of box' box
+    fails_with 'cannot stop on web2' ctl doctor
+    inside web2 systemctl kill --signal=KILL --kill-whom=main quorumd-service@box
+    inside web3 test ! -e /run/box
+    shown "without fence, a failed stop keeps the service, and is a problem"
+
+    cut_off web2
+    until_so 60 "the lease of web2 expires" inside web3 test -e /run/box
+    heal web2
+    until_so 60 "the list names the leftover" listed 'it may still run on web2' box
+    inside web2 rm /run/box /run/quorumd-service/box/failed-stop
+    until_so 30 "web2 is a standby" has_standbys box 1
+    fails_over "that lasts as long as the lease, and stays a problem afterwards"
+
+    begin_box 'fence: none'
+    ctl move box >/dev/null
+    inside web2 rm /run/busy /run/box
+    fails_over "with fence: none, the service moves anyway"
+}
+
+unfenced_daemons() {
+    put_file box.service '[Service]' 'ExecStart=sleep infinity' 'ExecStop=sleep infinity' \
+        TimeoutStopSec=1s
+    begin_box
+    ctl move box >/dev/null
+    fails_over "without fence, a hung daemon has stopped when its process is gone"
+
+    put_file box.service '[Service]' Type=forking RemainAfterExit=yes GuessMainPID=no \
+        "ExecStart=sh -c 'sleep infinity &'" ExecStop=false
+    begin_box 'check: {command: [pgrep, -fx, sleep infinity], interval: 200ms}'
+    inside web2 systemctl kill --signal=KILL box
+    fails_over "so has the crashed daemon of an init script"
+}
+
+# The stop needs the user, the variables and the specifiers of its unit.
+failed_starts() {
+    local fence
+    on_all install -d -o nobody /run/work
+    put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes User=nobody \
+        Environment=DIRECTORY=/run/work \
+        "ExecStart=sh -c 'touch /run/work/%N; test ! -e /run/refuse'" \
+        "ExecStop=sh -c 'id -un >>/run/work/stops' ; rm \${DIRECTORY}/%N" 'ExecStop=test ! -e /run/refuse'
+    for fence in '' 'fence: reboot'; do
+        begin_box "$fence"
+        inside web2 touch /run/refuse
+        inside web3 systemctl stop quorumd-service@box
+        inside web2 systemctl restart quorumd-service@box
+        until_so 30 "the start fails" listed 'box.service could not be started' box
+        inside web3 systemctl start quorumd-service@box
+        fails_over "a failed start fails over, although its stop fails too (${fence:-no fence})"
+
+        inside web2 test ! -e /run/work/box
+        is nobody 'inside web2 sort -u /run/work/stops'
+        is nobody 'inside web3 cat /run/work/stops'
+        on_all rm -f /run/refuse /run/work/stops
+        shown "that stop has removed what the start had left, and a clean stop runs only once"
+    done
 }
 
 # end_failed_stop PATTERN: waits for this failure of the service box on web2, and stops the service.

@@ -11,6 +11,7 @@
 //! are also read by people who know no Rust.
 
 mod access;
+mod addresses;
 mod agents;
 mod barrier;
 mod ca;
@@ -44,6 +45,9 @@ pub use access::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView,
     AccessSubject, Reservation,
 };
+#[doc(hidden)]
+pub use addresses::AddressClaim;
+pub use addresses::{AddressHolder, AddressesAnswer};
 pub use agents::{AgentKeyView, AgentMemberView, AgentView, AgentsAnswer};
 pub use barrier::{
     BarrierLeaveAnswer, BarrierMessage, BarrierReadyAnswer, BarrierRequest, BarrierView,

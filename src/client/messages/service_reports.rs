@@ -123,4 +123,17 @@ impl FileReport {
     pub fn new(settings: BTreeMap<String, String>, since_ms: u64, has_work: bool) -> Self {
         Self { settings, since_ms, has_work, address: None, edit: None }
     }
+
+    /// Returns the virtual IPs, separated by commas. A long list ends in a checksum.
+    #[doc(hidden)]
+    pub fn listed_ips(&self) -> Option<&str> {
+        let ips = self.settings.get("addresses")?.trim_matches(['[', ']']);
+        (!ips.is_empty()).then_some(ips)
+    }
+
+    /// Returns true if the service never resets this host.
+    #[doc(hidden)]
+    pub fn lacks_fence(&self) -> bool {
+        self.settings.get("fence").is_some_and(|fence| fence == "none")
+    }
 }

@@ -123,7 +123,8 @@ pub enum ServiceProblemCode {
     /// Another machine answers for a virtual IP of a service.
     AddressConflict,
     /// A job has failed, a file cannot be rendered, the rollout of a service file is incomplete,
-    /// the host of a service receives no changes, or a service has been unmanaged for a day.
+    /// the host of a service receives no changes, a former host has failed to stop it, or a service
+    /// has been unmanaged for a day.
     Failed,
     /// A job was interrupted.
     Interrupted,

@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorumd_supervisor::unit::end_record;
 use quorumd_supervisor::unit::group::BOOT_TARGETS;
 
-use super::names::{instance, is_template, stem, template, unit_type};
+use super::names::{instance, is_template, stem, unit_type};
+use super::settings::Settings;
 use super::units::{UnitFiles, Units};
 
 /// How the names of the units begin without which a standby could never become the active host.
@@ -63,12 +64,17 @@ pub(super) fn drop_ins(host: &Host) -> BTreeMap<String, String> {
             guarded.retain(|unit| is_storage(unit) && !in_use.contains(&unit));
         }
         let all = output.guard_service(name, &guarded);
-        if host.fenced.contains(name) {
-            // A loaded unit counts towards the time to stop, so other followers are left out.
-            let followers = all.iter().filter(|unit| may_remain_after_exit(units, unit));
-            for unit in listed.iter().chain(followers) {
+        if !supervised.contains(name) {
+            continue;
+        }
+
+        // A loaded unit counts towards the time to stop, so other followers are left out.
+        let followers = all.iter().filter(|unit| may_remain_after_exit(units, unit));
+        for unit in listed.iter().chain(followers) {
+            let settings = host.files.settings_of(unit);
+            if host.fenced.contains(name) || is_pool(&settings) {
                 output.keep_loaded(name, unit);
-                output.record_ends(name, unit);
+                output.record_ends(name, unit, &settings);
             }
         }
     }
@@ -118,26 +124,24 @@ impl Output<'_> {
         self.add(&supervisor, "quorumd-units", &format!("PropagatesReloadTo={unit}"));
     }
 
-    /// Makes a pool or container record how it has ended.
-    fn record_ends(&mut self, service: &str, unit: &str) {
-        let template = template(unit);
-        let names = [unit, template.as_deref().unwrap_or(unit)];
-        let settings = names.map(|name| self.units.settings.get(name));
-        let has = |key: &str| settings.iter().flatten().any(|it| !it.values(&[key]).is_empty());
-
+    /// Makes a pool or container record how it has ended, and stop after a failed start.
+    fn record_ends(&mut self, service: &str, unit: &str, settings: &Settings) {
         // The file of a linked unit may be on a disk that is not mounted yet.
-        let is_unknown = !has("ExecStart");
-        let may_be_pool = is_unknown || (has("RemainAfterExit") && has("ExecStop"));
-        if unit_type(unit) == "service" && may_be_pool {
-            let directory = format!("/run/quorumd-service/{service}");
-            let mut text = format!("[Service]\n{}\n", end_record::setting(&directory));
-
-            // Only where it is needed, because earlier supervisors take it for the unit's own.
-            if has("ExecReload") && has("ExecStop") && has("ExecStopPost") {
-                text.extend([end_record::stop_setting(&directory).as_str(), "\n"]);
-            }
-            self.files.insert(format!("{unit}.d/quorumd-ends-{service}.conf"), text);
+        let is_unknown = !settings.has("ExecStart");
+        if unit_type(unit) != "service" || !(is_unknown || is_pool(settings)) {
+            return;
         }
+
+        let directory = format!("/run/quorumd-service/{service}");
+        let mut lines = vec!["[Service]".to_owned(), end_record::setting(&directory)];
+        let stop_commands = settings.commands("ExecStop").into_iter();
+        lines.extend(stop_commands.filter_map(|it| end_record::cleanup_setting(&directory, it)));
+
+        // Only where it is needed, because earlier supervisors take it for the unit's own.
+        if ["ExecReload", "ExecStop", "ExecStopPost"].iter().all(|key| settings.has(key)) {
+            lines.push(end_record::stop_setting(&directory));
+        }
+        self.files.insert(format!("{unit}.d/quorumd-ends-{service}.conf"), lines.join("\n") + "\n");
     }
 
     /// systemd checks a file system before it looks at the conditions of the mount. On a standby,
@@ -216,6 +220,11 @@ fn fsck_units<'a>(units: &'a Units, mount: &str) -> impl Iterator<Item = &'a str
 fn may_remain_after_exit(units: &Units, unit: &str) -> bool {
     let settings = units.settings.get(unit).filter(|_| !is_template(unit));
     settings.is_some_and(|settings| !settings.values(&["RemainAfterExit"]).is_empty())
+}
+
+/// Returns true if the work of a unit may be outside its control group, as for a container.
+fn is_pool(settings: &Settings) -> bool {
+    settings.has("RemainAfterExit") && settings.has("ExecStop")
 }
 
 fn is_storage(unit: &str) -> bool {

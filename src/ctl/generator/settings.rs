@@ -48,6 +48,17 @@ impl Settings {
         entries.map(|(_, value)| value.as_str()).collect()
     }
 
+    pub(super) fn has(&self, key: &str) -> bool {
+        !self.values(&[key]).is_empty()
+    }
+
+    /// Returns the commands of a setting such as `ExecStop`. An empty value resets the list.
+    pub(super) fn commands(&self, key: &str) -> Vec<&str> {
+        let values = self.values(&[key]);
+        let current = values.rsplit(|value| value.is_empty()).next().unwrap_or_default();
+        current.iter().copied().flat_map(split_commands).collect()
+    }
+
     /// Returns the units that `unit` requires if it has these settings. Most of the mounts among
     /// them do not exist.
     pub(super) fn requirements(&self, unit: &str) -> Vec<String> {
@@ -88,6 +99,34 @@ impl Settings {
         }
         paths
     }
+}
+
+/// Splits a value at each semicolon that is a word of its own, and neither quoted nor escaped.
+fn split_commands(value: &str) -> Vec<&str> {
+    let mut commands = Vec::new();
+    let mut command_at = 0;
+    let mut word_at = 0;
+    let mut quote = None;
+    let mut characters = value.char_indices().chain([(value.len(), ' ')]);
+    while let Some((at, character)) = characters.next() {
+        match (character, quote) {
+            ('\\', _) => _ = characters.next(),
+            ('"' | '\'', None) => quote = Some(character),
+            (' ' | '\t', None) => {
+                if &value[word_at..at] == ";" {
+                    commands.push(value[command_at..word_at].trim());
+                    command_at = at;
+                }
+                word_at = at + 1;
+            }
+            _ if quote == Some(character) => quote = None,
+            _ => {}
+        }
+    }
+
+    commands.push(value[command_at..].trim());
+    commands.retain(|command| !command.is_empty());
+    commands
 }
 
 /// Splits a list of paths at white space that is neither quoted nor escaped.

@@ -18,6 +18,33 @@ pub(super) struct UnitFiles {
     pub(super) links: BTreeMap<String, String>,
 }
 
+impl UnitFiles {
+    /// Returns the settings of one unit, with those of its template and of all its drop-ins.
+    pub(super) fn settings_of(&self, unit: &str) -> Settings {
+        let template = template(unit);
+        let main_name = self.links.get(unit).filter(|target| is_alias(unit, target));
+        let names = [template.as_deref(), Some(unit), main_name.map(String::as_str)];
+
+        // Of two files for the same purpose, that of the later name counts.
+        let mut file = "";
+        let mut drop_ins = BTreeMap::new();
+        for name in names.into_iter().flatten() {
+            file = self.texts.get(name).map_or(file, String::as_str);
+            let directory = format!("{name}.d/");
+            let later = self.texts.range(directory.clone()..);
+            drop_ins.extend(
+                later.map_while(|(path, text)| {
+                    Some((path.strip_prefix(&directory)?, text.as_str()))
+                }),
+            );
+        }
+
+        let mut settings = Settings::default();
+        [file].into_iter().chain(drop_ins.into_values()).for_each(|text| settings.read(text));
+        settings
+    }
+}
+
 /// The units of a host.
 #[derive(Debug, Default)]
 pub(super) struct Units {

@@ -14,14 +14,14 @@ use std::future::{pending, poll_fn};
 use std::task::Poll;
 
 use bytes::Bytes;
-use quorumd_client::{Acquiring, Client, Error, HexId, ServiceId, ServiceKind, Turn};
+use quorumd_client::{Acquiring, Client, Error, HexId, ReadOptions, ServiceId, ServiceKind, Turn};
 use tokio::sync::mpsc;
 
 use self::queue::Queue;
 use self::request::HoldRequest;
-use self::requirement::{Requirement, move_key, read_order};
+use self::requirement::{Requirement, address_holders, move_key, read_order};
 use super::policy::{
-    Observation, Obstacle, ObstacleKind, Preference, Survey, better_behind, preempting,
+    Contest, Observation, Obstacle, ObstacleKind, Preference, Survey, better_behind, preempting,
 };
 use super::reporter::Reporter;
 
@@ -70,12 +70,7 @@ impl Candidate {
         &self,
         client: &Client,
     ) -> Result<Option<(&Requirement, String)>, Error> {
-        for requirement in &self.requirements {
-            if let Some(reason) = requirement.unmet(client).await? {
-                return Ok(Some((requirement, reason)));
-            }
-        }
-        Ok(None)
+        first_unmet(client, self.requirements.iter()).await
     }
 
     /// Queries the cluster for `lease`, which has just become the holder.
@@ -84,15 +79,33 @@ impl Candidate {
             let Some(id) = &self.id else { return Ok(None) };
             read_order(client, &move_key(id)).await
         };
-        let (unmet, places, moving) =
-            tokio::try_join!(self.unmet(client), self.queue.places(client), moving)?;
+        // The contest takes the place of this requirement.
+        let others = self.requirements.iter();
+        let others = others.filter(|it| !matches!(it, Requirement::AddressesFree(..)));
+        let (unmet, places, moving, contest) = tokio::try_join!(
+            first_unmet(client, others),
+            self.queue.places(client),
+            moving,
+            self.contest(client),
+        )?;
 
         Ok(Survey {
             has_obstacle: unmet.is_some(),
             is_outranked: better_behind(&places, lease).is_some(),
             // A move to another host would be an obstacle.
             was_moved_here: moving.is_some(),
+            contest,
         })
+    }
+
+    async fn contest(&self, client: &Client) -> Result<Contest, Error> {
+        for requirement in &self.requirements {
+            if let Requirement::AddressesFree(id, claim) = requirement {
+                let rivals = address_holders(client, id, claim, &ReadOptions::default()).await?;
+                return Ok(Contest::of(&id.name, rivals.iter().map(|rival| &*rival.service)));
+            }
+        }
+        Ok(Contest::Unopposed)
     }
 
     /// Waits until `lease`, under which nothing runs, should leave the queue.
@@ -160,6 +173,18 @@ impl Candidate {
     }
 }
 
+async fn first_unmet<'a>(
+    client: &Client,
+    requirements: impl Iterator<Item = &'a Requirement>,
+) -> Result<Option<(&'a Requirement, String)>, Error> {
+    for requirement in requirements {
+        if let Some(reason) = requirement.unmet(client).await? {
+            return Ok(Some((requirement, reason)));
+        }
+    }
+    Ok(None)
+}
+
 /// Returns the result of the future that ends first.
 async fn first_of<F: Future>(futures: impl Iterator<Item = F>) -> F::Output {
     let mut futures: Vec<_> = futures.map(Box::pin).collect();
@@ -171,7 +196,10 @@ async fn first_of<F: Future>(futures: impl Iterator<Item = F>) -> F::Output {
 }
 
 /// Returns the next turn. Waits for a daemon that is away, as long as `--wait` allows.
-pub(crate) async fn next_turn(acquiring: &mut Acquiring, reporter: &Reporter) -> Result<Turn, Error> {
+pub(crate) async fn next_turn(
+    acquiring: &mut Acquiring,
+    reporter: &Reporter,
+) -> Result<Turn, Error> {
     loop {
         match acquiring.next().await {
             Err(error @ Error::TimedOut { .. }) => {

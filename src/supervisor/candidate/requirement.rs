@@ -4,7 +4,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use quorumd_base::{DRAINED_KEY, MOVE_PREFIX};
-use quorumd_client::{Client, Code, Error, Record, ServiceId, ServiceKind, Target};
+use quorumd_client::messages::{AddressClaim, AddressHolder};
+use quorumd_client::{Client, Code, Error, ReadOptions, Record, ServiceId, ServiceKind, Target};
 use quorumd_support::terminal::escaped;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -22,6 +23,9 @@ pub enum Requirement {
     /// This host does not have the address yet, and no member is reached at it. One that a killed
     /// process has left vanishes by itself, and any other must not be taken away from its owner.
     AddressAbsent(IpAddr),
+    /// No other service has one of these virtual IPs. This only keeps the host out of the queue:
+    /// the survey of a new leader prevents a second holder (`policy/contest.rs`).
+    AddressesFree(ServiceId, AddressClaim),
     /// This interface is up and has a carrier.
     Carrier(String),
     /// The daemon of this host applies the changes of the cluster.
@@ -54,6 +58,22 @@ pub(crate) async fn read_order(client: &Client, key: &[u8]) -> Result<Option<Rec
     }
 }
 
+/// Returns the other services that have a virtual IP of `claim`.
+pub(super) async fn address_holders(
+    client: &Client,
+    id: &ServiceId,
+    claim: &AddressClaim,
+    options: &ReadOptions,
+) -> Result<Vec<AddressHolder>, Error> {
+    match client.address_holders(id, claim, options).await {
+        // During a rolling upgrade, the daemon of this host may still be of 0.7.0.
+        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
+            Ok(Vec::new())
+        }
+        response => Ok(response?.holders),
+    }
+}
+
 impl Requirement {
     /// Describes for the policy that this requirement is not met.
     pub(crate) fn obstacle(&self, reason: &str) -> Obstacle {
@@ -62,9 +82,11 @@ impl Requirement {
             Self::NotPaused(_) | Self::NotMovedAway(_) => ObstacleKind::Suspended,
             Self::HeldHere(_) | Self::KeyIs { .. } => ObstacleKind::Following,
             Self::Carrier(name) if Interface::exists(name) => ObstacleKind::NoCarrier,
-            Self::AddressAbsent(_) | Self::Carrier(_) | Self::Current | Self::Healthy(_) => {
-                ObstacleKind::Unfit
-            }
+            Self::AddressAbsent(_)
+            | Self::AddressesFree(..)
+            | Self::Carrier(_)
+            | Self::Current
+            | Self::Healthy(_) => ObstacleKind::Unfit,
         };
         Obstacle { kind, reason: reason.to_owned() }
     }
@@ -82,6 +104,14 @@ impl Requirement {
                 }
                 Err(error) => Some(format!("cannot list the addresses of this host: {error}")),
             },
+            Self::AddressesFree(id, claim) => {
+                let holders = address_holders(client, id, claim, &ReadOptions::local()).await?;
+                holders.first().map(|AddressHolder { address, service, node }| {
+                    let node = node.as_deref().unwrap_or("another host");
+                    let service = escaped(service.as_bytes());
+                    format!("{address} is in use by the service {service} on {node}")
+                })
+            }
             Self::Carrier(name) => Interface::working(name).err(),
             // The other requirements report an unavailable daemon.
             Self::Current => behind::reason(client).await.unwrap_or_default(),
@@ -133,9 +163,11 @@ impl Requirement {
         };
 
         let keys = match self {
-            // Once it was absent, the address is this process's own.
-            Self::AddressAbsent(_) if known.is_none() => return std::future::pending().await,
-            Self::AddressAbsent(_) | Self::Carrier(_) => loop {
+            // Once it was free, the address is this service's own.
+            Self::AddressAbsent(_) | Self::AddressesFree(..) if known.is_none() => {
+                return std::future::pending().await;
+            }
+            Self::AddressAbsent(_) | Self::AddressesFree(..) | Self::Carrier(_) => loop {
                 let links = matches!(self, Self::Carrier(_)).then(LinkChanges::listen);
                 if let Ok(Some(unmet)) = check().await {
                     return unmet;

@@ -273,7 +273,8 @@ impl<'a> Management<'a> {
     }
 
     async fn until_managed(&mut self) -> Return {
-        let is_adoptable = self.marker.running_work().is_some_and(|work| work.parts == self.parts);
+        let is_adoptable =
+            self.marker.running_work().is_some_and(|work| work.parts.can_become(&self.parts));
         let mode = if is_adoptable { Mode::LeftRunning } else { Mode::HandsOff };
 
         loop {

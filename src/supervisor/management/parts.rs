@@ -24,6 +24,8 @@ const FOREVER: u32 = u32::MAX;
 pub(super) struct Parts {
     units: Vec<String>,
     fence: Fence,
+    #[serde(default)]
+    omits_fence: bool,
     addresses: Vec<Address>,
     interface: Option<String>,
 }
@@ -33,9 +35,16 @@ impl Parts {
         Self {
             units: options.units.clone(),
             fence: options.fence,
+            omits_fence: options.omits_fence,
             addresses: options.addresses.clone(),
             interface: options.interface.clone(),
         }
+    }
+
+    /// Returns true if work that was started with these parts can continue with `current`.
+    pub(super) fn can_become(&self, current: &Self) -> bool {
+        // This matters only for the next stop.
+        Self { omits_fence: current.omits_fence, ..self.clone() } == *current
     }
 
     /// Turns off all that would end the work without its supervisor. This can be repeated.
@@ -78,7 +87,7 @@ impl Parts {
     }
 
     fn job(&self) -> Job {
-        Job::Service { units: self.units.clone(), fence: self.fence }
+        Job::Service { units: self.units.clone(), fence: self.fence, omits_fence: self.omits_fence }
     }
 
     /// An address that the operator has removed stays so.

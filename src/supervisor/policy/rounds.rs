@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorumd_client::{BootInstant, CandidateState, ServiceView, StopCause};
 
+use super::contest::Contest;
 use super::preference::Preference;
 use super::restart::{Restart, Restarts};
 use super::tenure::{Obstacle, ObstacleKind, Tenure};
@@ -21,6 +22,8 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// After a pause or a failed move, all candidates return at once. The first one waits this long
 /// for a better one, so that it does not start the work only to be preempted.
 const GATHER_FOR: Duration = Duration::from_secs(1);
+/// How often a leader that [precedes](Contest::Precedes) looks again whether its rivals have left.
+const CONTEST_SURVEYS_MAX: u32 = 5;
 /// How long a host that could not keep its virtual IPs lets its successor start.
 const SUCCESSOR_STARTS_WITHIN: Duration = Duration::from_secs(1);
 /// A host that loses its virtual IPs twice within this time stops preempting.
@@ -146,6 +149,8 @@ pub struct Survey {
     pub is_outranked: bool,
     /// True if an operator moves the work to this host.
     pub was_moved_here: bool,
+    /// Whether another service claims one of the virtual IPs.
+    pub contest: Contest,
 }
 
 /// One wait for the lock, during which a candidate may leave the queue and enter it again.
@@ -160,6 +165,8 @@ struct Wait {
     /// The work does not start before this time.
     gather_until: BootInstant,
     is_queued: bool,
+    /// The surveys that were repeated for a contest since the lock was acquired.
+    contest_surveys: u32,
     survey: Survey,
 }
 
@@ -241,13 +248,12 @@ impl Rounds {
             Input::Waiting => vec![list(CandidateState::Standby), Step::AwaitTurn],
             Input::Acquired if self.settings.preference.is_none() => vec![Step::Start],
             // The sleep is zero in a failover. It applies only after a suspension (`GATHER_FOR`).
-            Input::Acquired => vec![Step::Sleep(self.wait.gather_until.since(now)), Step::Survey],
-            Input::Declined => vec![leave()],
-            Input::Surveyed(survey) if survey.has_obstacle || survey.is_outranked => vec![leave()],
-            Input::Surveyed(survey) => {
-                self.wait.survey = survey;
-                vec![list(CandidateState::Starting), Step::Start]
+            Input::Acquired => {
+                self.wait.contest_surveys = 0;
+                vec![Step::Sleep(self.wait.gather_until.since(now)), Step::Survey]
             }
+            Input::Declined => vec![leave()],
+            Input::Surveyed(survey) => self.surveyed(survey),
             Input::Started => {
                 self.started_at = now;
                 vec![Step::Supervise(Box::new(Tenure::new(now, &self.settings, self.wait.survey)))]
@@ -278,6 +284,23 @@ impl Rounds {
         }
         let waited = if self.wait.has_begun { self.waited(now) } else { Duration::ZERO };
         vec![Step::Grant(self.settings.preference, waited)]
+    }
+
+    fn surveyed(&mut self, survey: Survey) -> Vec<Step> {
+        if survey.has_obstacle || survey.is_outranked {
+            return vec![leave()];
+        }
+        match survey.contest {
+            Contest::Unopposed => {
+                self.wait.survey = survey;
+                vec![list(CandidateState::Starting), Step::Start]
+            }
+            Contest::Precedes if self.wait.contest_surveys < CONTEST_SURVEYS_MAX => {
+                self.wait.contest_surveys += 1;
+                vec![Step::Sleep(RETRY_PAUSE), Step::Survey]
+            }
+            Contest::Precedes | Contest::Yields => vec![leave()],
+        }
     }
 
     fn probed(&mut self, now: BootInstant, kind: WorkKind, validity: Validity) -> Vec<Step> {

@@ -127,6 +127,7 @@ impl Host {
                     has_obstacle: obstacle.is_some(),
                     is_outranked: better_behind(&world.entries(), self.lease).is_some(),
                     was_moved_here: world.moves_to.is_some(),
+                    contest: Contest::Unopposed,
                 }));
             }
             Step::Start => {

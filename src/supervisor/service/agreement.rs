@@ -89,6 +89,7 @@ fn shared_settings(options: &ServiceOptions) -> BTreeMap<String, String> {
         ("check", presence(options.check.is_some())),
         ("fence", presence(options.fence != Fence::None)),
         ("follows", follows),
+        ("segment", options.segment.as_ref().map_or("none".to_owned(), |it| format!("{it:?}"))),
         ("units", list(&options.units)),
     ];
     settings.into_iter().map(|(name, text)| (name.to_owned(), bounded(text))).collect()
@@ -125,7 +126,7 @@ mod tests {
         assert_eq!(settings(one), settings(two));
         assert_eq!(
             settings(one).into_values().collect::<Vec<_>>().join("; "),
-            r#"[10.0.0.1, 10.0.0.2]; set; set; the key "k"; [b.service, a.service]"#
+            r#"[10.0.0.1, 10.0.0.2]; set; set; the key "k"; none; [b.service, a.service]"#
         );
     }
 

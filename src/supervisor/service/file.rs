@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorumd_base::{Span, limits};
+use quorumd_base::{NODE_NAME_RULE, Span, is_node_name, limits};
 use quorumd_client::DurationText;
 use quorumd_support::yaml::{
     self, ConfigError, Finding, Node, NodeIndex, Report, Section, Setting, read_texts,
@@ -28,10 +28,14 @@ pub struct ServiceOptions {
     pub addresses: Vec<Address>,
     /// Present if there are addresses.
     pub interface: Option<String>,
+    /// Services with different segments may have the same addresses at once.
+    pub segment: Option<String>,
     /// `None`: any host may run the service.
     pub follows: Option<Followed>,
     pub check: Option<CheckOptions>,
     pub fence: Fence,
+    /// True if the file has no `fence`, not even `none`.
+    pub(crate) omits_fence: bool,
     /// `None`: it depends on how long the units take to stop.
     pub ttl: Option<Duration>,
     pub priority: u16,
@@ -91,12 +95,14 @@ fn read(root: &Node, report: &mut Report) -> ServiceOptions {
     let mut top = Section::open("", Some(root), report);
     let single = top.text("address", report, address);
     let interface = top.text("interface", report, interface_name);
+    let segment = top.text("segment", report, segment_name);
     let ttl = top.duration("ttl", report, (TTL_MIN.as_millis(), HOUR_MS));
     let priority = top.number("priority", report, (0, u16::MAX.into())).or(0);
     let preempts = top.flag("preempt", report);
     let mut options = ServiceOptions {
         addresses: given(single).into_iter().collect(),
         interface: given(interface.clone()),
+        segment: given(segment.clone()),
         follows: top.take("follows").and_then(|node| followed(node, report)),
         ttl: given(ttl).map(Span::as_duration),
         priority: u16::try_from(priority).expect("its limit was checked"),
@@ -114,6 +120,11 @@ fn read(root: &Node, report: &mut Report) -> ServiceOptions {
 
     if !options.addresses.is_empty() && interface == Setting::Absent {
         report.errors.push((root.at, "add a line like `interface: eth0`".to_owned()));
+    }
+
+    if let (Setting::Given(at, _), [], []) = (&segment, &options.addresses[..], &report.errors[..])
+    {
+        report.errors.push((*at, "`segment` needs `addresses`".to_owned()));
     }
 
     if options.units.is_empty() {
@@ -161,6 +172,7 @@ fn read_parts(
         }
         _ => {}
     }
+    options.omits_fence = fence == Setting::Absent;
     options.fence = fence.or(Fence::None);
 
     let ips = options.addresses.iter().map(|address| address.ip.to_string());
@@ -222,6 +234,12 @@ fn check(node: &Node, units: &[String], report: &mut Report) -> Option<CheckOpti
         failures,
         grace,
     })
+}
+
+fn segment_name(text: &str) -> Result<String, String> {
+    is_node_name(text)
+        .then(|| text.to_owned())
+        .ok_or_else(|| format!("a name with {NODE_NAME_RULE}"))
 }
 
 /// Parses the name of a unit. As for systemctl, a name without a type is that of a service.
@@ -312,6 +330,7 @@ mod tests {
             ("follows: nginx", "must be a section"),
             ("follows: {election: address/web}", "write `election: service/web`"),
             ("ttl: 2s", "between"),
+            ("segment: a b", "a name with"),
             ("preempt: true", "needs a `priority`"),
             ("priority: -1", "between 0 and 65535"),
             ("replaces: [quorumd-lock@data]", "delete this setting"),
@@ -336,6 +355,7 @@ mod tests {
             ("units: [quorumd]", "quorumd's own"),
             ("units: [a, a.service]", "listed twice"),
             ("addresses: [10.0.0.9]", "interface: eth0"),
+            ("segment: dmz", "needs `addresses`"),
             ("check: {interval: 1s}", "needs a line like `command"),
             ("check: {command: pg_isready -q}", "must be a list"),
         ] {

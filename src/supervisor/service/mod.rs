@@ -13,6 +13,7 @@ pub(super) mod lease_note;
 
 use std::path::PathBuf;
 
+use quorumd_client::messages::AddressClaim;
 use quorumd_client::{CampaignOptions, Client, ServiceId};
 use quorumd_support::systemd::{NotifyState, notify};
 
@@ -127,7 +128,8 @@ impl<'a> Service<'a> {
         let mut addresses = self.addresses(runner)?;
 
         if !options.units.is_empty() {
-            let job = Job::Service { units: options.units.clone(), fence: options.fence };
+            let ServiceOptions { fence, omits_fence, .. } = *options;
+            let job = Job::Service { units: options.units.clone(), fence, omits_fence };
             let addresses = options.addresses.first().map(|_| addresses);
             let units = UnitOptions { job, addresses, check };
             return run_units(runner, candidate, self.notes, units).await;
@@ -149,8 +151,12 @@ impl<'a> Service<'a> {
 
 fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let claim = AddressClaim {
+        ips: options.addresses.iter().map(|address| address.ip).collect(),
+        segment: options.segment.clone().unwrap_or_default(),
+    };
     let request = HoldRequest::Election(CampaignOptions {
-        value: host.into(),
+        value: claim.to_value(&host).into(),
         ttl: options.ttl,
         info: id.supervisor_info(),
         ..CampaignOptions::default()
@@ -163,6 +169,9 @@ fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
 
     let requirements = &mut candidate.requirements;
     requirements.extend(options.interface.clone().map(Requirement::Carrier));
+    if !claim.ips.is_empty() {
+        requirements.push(Requirement::AddressesFree(id.clone(), claim));
+    }
     requirements.extend(options.addresses.iter().map(|it| Requirement::AddressAbsent(it.ip)));
     requirements.extend(options.follows.clone().map(|followed| match followed {
         Followed::Election(name) => Requirement::HeldHere(Queue::Election(name.into())),

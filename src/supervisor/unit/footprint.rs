@@ -3,7 +3,7 @@
 //! systemd forgets both when a unit stops, which is just when the kernel must be asked about them.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorumd_support::terminal::print_note;
@@ -15,9 +15,9 @@ use super::end_record::EndRecord;
 use super::lifecycle::SILENCE;
 use super::notes::RuntimeDir;
 use super::state::UnitState;
+use super::stop_command::{self, LastRun, StopRule};
 use super::stop_order::Leftovers;
-use super::{stop_command, systemctl};
-use crate::fence::Fence;
+use super::systemctl;
 use crate::fence::requests::release_disk;
 use crate::kernel::cgroup::{BlockedThread, Cgroup};
 use crate::kernel::disk::Disk;
@@ -32,17 +32,20 @@ const PROBE_PATIENCE: Duration = Duration::from_secs(1);
 pub(crate) struct Resources {
     cgroups: BTreeMap<String, Cgroup>,
     disks: BTreeMap<String, Disk>,
-    /// Under a fence, the units that have run, and whose `ExecStop=` was not judged since. Each has
-    /// the time of its last stop before that run.
+    /// The units that have run, and whose `ExecStop=` must still be judged. Each has the time of
+    /// its last stop before that run.
     #[serde(default)]
     unjudged: BTreeMap<String, u64>,
+    /// Those of them that were seen with a daemon that their start had forked.
+    #[serde(default)]
+    forked: BTreeSet<String>,
 }
 
 /// The resources of the units under one lease.
 #[derive(Debug)]
 pub(super) struct Footprint {
     notes: RuntimeDir,
-    fence: Fence,
+    rule: StopRule,
     resources: RefCell<Resources>,
     /// What the last sweep has found.
     leftover: RefCell<Option<String>>,
@@ -60,14 +63,14 @@ pub(super) struct Sweeps {
 
 impl Footprint {
     /// Begins with what an earlier process has recorded under the same lease.
-    pub(super) fn load(notes: &RuntimeDir, fence: Fence) -> Self {
-        Self { resources: RefCell::new(notes.read_resources()), ..Self::empty(notes, fence) }
+    pub(super) fn load(notes: &RuntimeDir, rule: StopRule) -> Self {
+        Self { resources: RefCell::new(notes.read_resources()), ..Self::empty(notes, rule) }
     }
 
-    pub(super) fn empty(notes: &RuntimeDir, fence: Fence) -> Self {
+    pub(super) fn empty(notes: &RuntimeDir, rule: StopRule) -> Self {
         Self {
             notes: notes.clone(),
-            fence,
+            rule,
             resources: RefCell::default(),
             leftover: RefCell::default(),
             is_probing: Cell::default(),
@@ -82,10 +85,11 @@ impl Footprint {
             // A start can begin and fail between two queries.
             let has_started = unit.needs_no_process()
                 && earlier.iter().any(|it| it.id == unit.id && unit.has_started_since(it));
-            if self.fence != Fence::None && (unit.runs() || has_started) {
+            if self.rule.may_apply(unit) && (unit.runs() || has_started) {
                 let earlier_stop =
                     if unit.stopped_at < unit.started_at { unit.stopped_at } else { 0 };
                 resources.unjudged.entry(unit.id.clone()).or_insert(earlier_stop);
+                resources.forked.extend(unit.runs_forked_daemon().then(|| unit.id.clone()));
             }
         }
         resources.unjudged.retain(|name, _| units.iter().any(|unit| unit.id == *name));
@@ -153,10 +157,15 @@ impl Footprint {
 
     /// Returns what a failed `ExecStop=` may have left. systemd forgets that when it reloads.
     pub(super) async fn judge_stop_commands(&self, units: &[UnitState]) -> Option<String> {
-        let unjudged = self.resources.borrow().unjudged.clone();
+        let Resources { unjudged, forked, .. } = self.resources.borrow().clone();
         for unit in units.iter().filter(|unit| unit.is_at_rest()) {
             let Some(&earlier_stop) = unjudged.get(&unit.id) else { continue };
-            match stop_failure(&self.notes, unit, earlier_stop).await {
+            let run = LastRun {
+                earlier_stop,
+                has_forked: forked.contains(&unit.id),
+                ..LastRun::default()
+            };
+            match self.stop_failure(unit, run).await {
                 Err(silence) => return Some(silence.to_owned()),
                 Ok(None) => {}
                 Ok(Some(failure)) => {
@@ -171,9 +180,34 @@ impl Footprint {
             // Without the file, the guard would only report the same failure again.
             let mut resources = self.resources.borrow_mut();
             resources.unjudged.remove(&unit.id);
+            resources.forked.remove(&unit.id);
             let _ = self.notes.write_resources(&resources);
         }
         self.notes.failed_stop()
+    }
+
+    /// Completes what is known about the last run of a unit at rest, and judges its `ExecStop=`.
+    async fn stop_failure(
+        &self,
+        unit: &UnitState,
+        mut run: LastRun,
+    ) -> Result<Option<String>, &'static str> {
+        if !self.rule.applies(unit, &run) {
+            return Ok(None);
+        }
+
+        let record = EndRecord { notes: &self.notes, unit };
+        run.stop = record.commands("ExecStop").await.ok_or(SILENCE)?;
+        run.has_run_stop = record.has_run_stop();
+        run.has_failed_start = record.has_failed_start();
+        run.was_interrupted = record.was_interrupted();
+
+        // Each query costs a process, and delays a failover.
+        if unit.needs_no_process() && stop_command::may_be_skipped(&run.stop) {
+            run.start = record.commands("ExecStart").await.ok_or(SILENCE)?;
+            run.stop_post = record.commands("ExecStopPost").await.ok_or(SILENCE)?;
+        }
+        Ok(self.rule.judge(unit, &run))
     }
 
     pub(super) fn failed_stop(&self) -> Option<String> {
@@ -204,30 +238,6 @@ impl Footprint {
         }
         blocked
     }
-}
-
-/// Says how the `ExecStop=` of a unit at rest has failed, or why systemd has skipped it.
-async fn stop_failure(
-    notes: &RuntimeDir,
-    unit: &UnitState,
-    earlier_stop: u64,
-) -> Result<Option<String>, &'static str> {
-    let was_stopped = unit.stopped_at > earlier_stop && unit.was_stopped_alive();
-    if !was_stopped && !unit.needs_no_process() {
-        return Ok(None);
-    }
-
-    let record = EndRecord { notes, unit };
-    let stop = record.commands("ExecStop").await.ok_or(SILENCE)?;
-    let failure = stop_command::failure(unit, &stop).filter(|_| was_stopped);
-    let may_be_skipped = stop_command::may_be_skipped(&stop) && !record.has_run_stop();
-    if failure.is_some() || !unit.needs_no_process() || !may_be_skipped {
-        return Ok(failure);
-    }
-
-    let start = record.commands("ExecStart").await.ok_or(SILENCE)?;
-    let uninterrupted_start = (!record.was_interrupted()).then_some(start.as_str());
-    Ok(stop_command::omission(unit, uninterrupted_start))
 }
 
 impl Sweeps {

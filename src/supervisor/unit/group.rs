@@ -16,6 +16,7 @@ use super::killer::kill_users;
 use super::lifecycle::{SILENCE, essential};
 use super::notes::RuntimeDir;
 use super::state::UnitState;
+use super::stop_command::StopRule;
 use super::stop_order::{BusyMounts, Leftovers, StopOrder, StopStep, next_to_stop};
 use super::strays::Strays;
 use super::systemctl::{self, Order};
@@ -58,7 +59,13 @@ pub enum Job {
     /// `quorumctl once` runs this unit to its end.
     Runs(String),
     /// `quorumctl` starts these units in their order, and stops them in the reverse one.
-    Service { units: Vec<String>, fence: Fence },
+    Service {
+        units: Vec<String>,
+        fence: Fence,
+        /// No variant of [`Fence`], because the guard of an earlier version may read the note.
+        #[serde(default)]
+        omits_fence: bool,
+    },
 }
 
 /// The units of a [`Job`] and all their direct and indirect followers, except this process's unit.
@@ -135,8 +142,8 @@ impl UnitGroup {
 
     /// Records what the units use from now on, so that [`stop`](Self::stop) can verify its result.
     pub(super) fn begin_lease(&self, notes: &RuntimeDir) {
-        self.footprint.replace(Some(Rc::new(Footprint::load(notes, self.fence()))));
-        self.strays.reset(notes, self.fence());
+        self.footprint.replace(Some(Rc::new(Footprint::load(notes, self.stop_rule()))));
+        self.strays.reset(notes, self.stop_rule());
     }
 
     pub(super) fn end_lease(&self) {
@@ -233,6 +240,14 @@ impl UnitGroup {
         }
     }
 
+    pub(super) fn stop_rule(&self) -> StopRule {
+        match self.job {
+            Job::Service { omits_fence: true, .. } => StopRule::WithoutProcess,
+            Job::Runs(_) | Job::Service { fence: Fence::None, .. } => StopRule::Never,
+            Job::Service { .. } => StopRule::Always,
+        }
+    }
+
     pub(crate) fn kind(&self) -> WorkKind {
         match self.fence() {
             Fence::None => WorkKind::Units(self.stop_time()),
@@ -322,7 +337,7 @@ impl UnitGroup {
                 sleep(STOP_AGAIN_AFTER).await;
                 continue;
             };
-            if self.fence() != Fence::None {
+            if self.stop_rule() != StopRule::Never {
                 self.unfinished.learn(&units).await;
             }
             let leftovers = match self.footprint() {
@@ -334,9 +349,11 @@ impl UnitGroup {
                 StopStep::Done => return,
                 StopStep::Wait => {}
                 StopStep::Stop(next) => {
-                    let ready = match self.fence() {
-                        Fence::None => next.clone(),
-                        Fence::Reboot | Fence::Watchdog => self.unfinished.filter(&next),
+                    let ready = match self.stop_rule() {
+                        StopRule::Never => next.clone(),
+                        StopRule::WithoutProcess | StopRule::Always => {
+                            self.unfinished.filter(&next)
+                        }
                     };
                     if stop_some(&ready).await {
                         continue;

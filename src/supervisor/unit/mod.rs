@@ -6,7 +6,6 @@
 
 pub(super) mod changes;
 pub mod end_record;
-mod failed_start;
 mod footprint;
 pub mod group;
 mod killer;
@@ -17,7 +16,7 @@ mod script_test;
 pub(super) mod single_run;
 mod stale_mounts;
 pub(super) mod state;
-mod stop_command;
+pub(super) mod stop_command;
 mod stop_monitor;
 mod stop_order;
 mod strays;
@@ -35,7 +34,6 @@ use quorumd_client::{BootInstant, Client, ServiceId};
 use quorumd_support::systemd::{NotifyState, notify};
 use rustix::process::{Pid, Signal};
 
-pub use self::failed_start::failed_start_warnings;
 use self::group::{Job, UnitGroup};
 use self::notes::RuntimeDir;
 use self::task::UnitTask;
@@ -76,15 +74,11 @@ pub(super) async fn run_units(
     units.id.clone_from(&candidate.id);
 
     // Each start checks this too, but the operator should know before the next failover.
-    let states = units.read_states().await.unwrap_or_default();
+    units.read_states().await;
     candidate.requirements.insert(0, units.requirement());
     if let Some(requirement) = stale_mounts::requirement(units.mount_sources()).await {
         // Only the first unmet requirement is reported, and a pause must not hide this one.
         candidate.requirements.insert(0, requirement);
-    }
-
-    for warning in failed_start::warnings(&states, units.fence()).await {
-        runner.reporter.print_warning(&warning);
     }
 
     let mut task = UnitTask::new(&units, notes, runner);

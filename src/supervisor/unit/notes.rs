@@ -15,7 +15,7 @@ use super::footprint::Resources;
 use super::group::{Job, UnitGroup};
 
 /// The [`UnitNote`]. After an upgrade, the next version reads it.
-const NOTE: &str = "held.json";
+pub(super) const NOTE: &str = "held.json";
 /// The lease of a service (`service/lease_note.rs`).
 pub(crate) const LEASE: &str = "lease.json";
 /// The fencing token, for `EnvironmentFile=`. It stays until the units have stopped, because

@@ -75,7 +75,7 @@ impl Work for UnitRun<'_> {
     fn terminate(&mut self, _: Cause) -> io::Result<()> {
         let monitor = self.monitor.clone();
         self.activity = Box::pin(async move {
-            monitor.stop("its run is interrupted".to_owned()).await;
+            monitor.stop("its run is interrupted".to_owned()).await?;
             Ok(UnitEnd::Status(status_of(Signal::TERM)))
         });
         Ok(())
@@ -119,7 +119,7 @@ async fn run_to_end(monitor: StopMonitor<'_>) -> io::Result<UnitEnd> {
         }
         changes.next().await;
     };
-    monitor.stop("its run has ended".to_owned()).await;
+    monitor.stop("its run has ended".to_owned()).await?;
 
     if systemctl::is_shutting_down().await {
         return Ok(UnitEnd::Status(status_of(Signal::TERM)));

@@ -68,6 +68,7 @@ pub struct UnitState {
     pub(super) can_reload: bool,
     remains_after_exit: bool,
     pub(super) is_oneshot: bool,
+    is_forking: bool,
     /// True if the start ends when the main process says that it is ready.
     reports_readiness: bool,
     pub(super) result: String,
@@ -139,6 +140,7 @@ impl UnitState {
                     "RemainAfterExit" => state.remains_after_exit = value == "yes",
                     "Type" => {
                         state.is_oneshot = value == "oneshot";
+                        state.is_forking = value == "forking";
                         state.reports_readiness = value == "dbus" || value.starts_with("notify");
                     }
                     "Result" => value.clone_into(&mut state.result),
@@ -198,6 +200,18 @@ impl UnitState {
     /// Returns true for a service that is active without any process, as for a pool or container.
     pub(super) fn needs_no_process(&self) -> bool {
         self.remains_after_exit && !self.reports_readiness
+    }
+
+    /// Returns true while the processes that the start of a forking service has left are running.
+    pub(super) fn runs_forked_daemon(&self) -> bool {
+        self.is_forking && self.sub_state == "running"
+    }
+
+    /// Returns true if a main process was doing the work of the unit until it crashed or was
+    /// stopped. One that has exited with success has only started the work.
+    pub(super) fn had_main_process(&self) -> bool {
+        let has_outlasted_stop = (1..self.main_ended_at).contains(&self.stopped_at);
+        !self.is_oneshot && (has_outlasted_stop || self.has_crashed())
     }
 
     pub(super) fn is_starting(&self) -> bool {

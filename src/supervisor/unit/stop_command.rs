@@ -6,6 +6,8 @@
 
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+use quorumd_base::mutant;
+
 use super::state::UnitState;
 
 const DAY_SECONDS: u64 = 86_400;
@@ -15,19 +17,105 @@ const SIGNAL_SENDERS: [&str; 6] =
     ["apachectl", "kill", "nginx", "pg_ctl", "pg_ctlcluster", "start-stop-daemon"];
 /// The `$0` of the generated commands (`end_record.rs`).
 pub(super) const RECORDER: &str = "quorumd-end-record";
+/// The `$0` of the generated copies of `ExecStop=`, which run after a failed start.
+pub(super) const CLEANUP: &str = "quorumd-failed-start";
 
 /// The exit statuses by which programs report SIGINT, SIGKILL and SIGTERM.
 const INTERRUPTED: [&str; 3] = ["130", "137", "143"];
 
+/// When a failed `ExecStop=` keeps the service on its host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopRule {
+    /// With `fence: none`, and for a job.
+    Never,
+    /// Without `fence`: if the unit had no process whose end the kernel could confirm.
+    WithoutProcess,
+    /// With a fence.
+    Always,
+}
+
+/// What is known about the last run of a unit that is at rest.
+#[derive(Clone, Debug, Default)]
+pub struct LastRun {
+    /// When the unit was last stopped before this run.
+    pub earlier_stop: u64,
+    /// True if the unit was seen with a daemon that its start had forked.
+    pub has_forked: bool,
+    /// The properties `ExecStop`, `ExecStart` and `ExecStopPost`.
+    pub stop: String,
+    pub start: String,
+    pub stop_post: String,
+    /// What the unit has recorded (`end_record.rs`).
+    pub has_run_stop: bool,
+    pub has_failed_start: bool,
+    pub was_interrupted: bool,
+}
+
+impl LastRun {
+    fn was_stopped(&self, unit: &UnitState) -> bool {
+        unit.stopped_at > self.earlier_stop && unit.was_stopped_alive()
+    }
+}
+
+impl StopRule {
+    /// Returns true if the runs of this unit must be remembered.
+    pub(super) fn may_apply(self, unit: &UnitState) -> bool {
+        match self {
+            Self::Never => false,
+            Self::WithoutProcess => unit.needs_no_process(),
+            Self::Always => true,
+        }
+    }
+
+    /// Returns true if the commands of this run must be judged.
+    pub(super) fn applies(self, unit: &UnitState, run: &LastRun) -> bool {
+        match self {
+            Self::Never => false,
+            Self::WithoutProcess => {
+                mutant!(FailedStopNeedsFence, return false);
+                unit.needs_no_process() && !unit.had_main_process() && !run.has_forked
+            }
+            Self::Always => unit.needs_no_process() || run.was_stopped(unit),
+        }
+    }
+
+    /// Says how the `ExecStop=` of a unit at rest has failed, or why systemd has skipped it.
+    pub fn judge(self, unit: &UnitState, run: &LastRun) -> Option<String> {
+        if !self.applies(unit, run) {
+            return None;
+        }
+
+        // A host that cannot start the work must not keep it from the others. But with a fence, a
+        // start that got as far as importing a pool counts as undone only with evidence.
+        let is_excused = self == Self::WithoutProcess || was_cleaned_up(unit, run);
+        if run.has_failed_start && !run.was_interrupted && is_excused {
+            return None;
+        }
+
+        let failure = failure(unit, &run.stop).filter(|_| run.was_stopped(unit));
+        let may_be_skipped = may_be_skipped(&run.stop) && !run.has_run_stop;
+        if failure.is_some() || !unit.needs_no_process() || !may_be_skipped {
+            return failure;
+        }
+        omission(unit, (!run.was_interrupted).then_some(&run.start))
+    }
+}
+
+/// Returns true if a copy of each stop command has succeeded after an error of the start. A start
+/// that was killed or has timed out may still take effect later.
+fn was_cleaned_up(unit: &UnitState, run: &LastRun) -> bool {
+    let copies = run.stop_post.split("{ path=").filter(|command| command.contains(CLEANUP));
+    let successes = copies.flat_map(results).filter(|fields| exit_status(fields) == Some("0"));
+    unit.result == "exit-code" && successes.count() == programs(&run.stop).count()
+}
+
+fn exit_status(fields: &str) -> Option<&str> {
+    fields.split_once(" ; code=exited ; status=")?.1.split([' ', '/']).next()
+}
+
 /// Returns true if the property `ExecStop` has a command whose work no signal can replace.
 pub(super) fn is_needed(shown: &str) -> bool {
     programs(shown).any(|program| !SIGNAL_SENDERS.contains(&program))
-}
-
-/// Returns true if the first command of the property `ExecStart` has no `-`, so that its error
-/// fails over without `ExecStop=`.
-pub(super) fn can_refuse_start(start: &str) -> bool {
-    results(start).next().is_some_and(|fields| fields.starts_with("no"))
 }
 
 /// Returns the file name of each command that is the unit's own.
@@ -47,7 +135,7 @@ pub(super) fn has_any_run(shown: &str) -> bool {
 
 /// Counts an `ExecStop=` that [`may_be_skipped`] as skipped, unless there is evidence against that.
 /// The unit is at rest. `start` is its property `ExecStart`, or `None` after an interruption.
-pub(super) fn omission(unit: &UnitState, start: Option<&str>) -> Option<String> {
+fn omission(unit: &UnitState, start: Option<&str>) -> Option<String> {
     // Without the generator's drop-ins, systemd unloads the unit after every clean stop.
     if unit.started_at == 0 && unit.stopped_at == 0 {
         return None;
@@ -63,16 +151,14 @@ pub(super) fn omission(unit: &UnitState, start: Option<&str>) -> Option<String> 
         .then(|| format!("the ExecStop= of {} was skipped after an incomplete {action}", unit.id))
 }
 
-/// Returns true if a start has failed by itself before any `ExecStart=` succeeded. There is nothing
-/// to undo then, and a host that lacks the pool must not keep it from the others.
+/// Returns true if a start has failed by itself before any `ExecStart=` succeeded. The stop was
+/// attempted then, and whatever its result, a host that lacks the pool must not keep it from others.
 fn was_start_refused(unit: &UnitState, start: &str) -> bool {
     let Some(first) = results(start).next().filter(|fields| has_run(fields)) else {
         return !matches!(unit.result.as_str(), "core-dump" | "signal" | "success" | "timeout");
     };
 
-    let status = first.split_once(" ; code=exited ; status=");
-    let status = status.and_then(|(_, rest)| rest.split([' ', '/']).next());
-    let is_own_error = status.is_some_and(|it| it != "0" && !INTERRUPTED.contains(&it));
+    let is_own_error = exit_status(first).is_some_and(|it| it != "0" && !INTERRUPTED.contains(&it));
     is_own_error && first.starts_with("no") && unit.result != "timeout"
 }
 
@@ -86,7 +172,7 @@ fn has_run(fields: &str) -> bool {
 }
 
 /// Says how a command has failed. `shown` is the property `ExecStop` of a unit that is at rest.
-pub(super) fn failure(unit: &UnitState, shown: &str) -> Option<String> {
+fn failure(unit: &UnitState, shown: &str) -> Option<String> {
     if !is_needed(shown) {
         return None;
     }
@@ -229,6 +315,64 @@ mod tests {
             let shown = format!("CanReload=yes\nActiveExitTimestampMonotonic=5\n{lines}");
             let omission = omission(&UnitState::read(&shown)[0], Some(NOT_RUN));
             assert_eq!(omission.is_some(), is_skipped, "{lines}");
+        }
+    }
+
+    fn command(path: &str, status: u8) -> String {
+        format!(
+            "{{ path={path} ; ignore_errors=no ; start_time=[n/a] ; stop_time=[n/a] ; pid=7 ; \
+             code=exited ; status={status} }}"
+        )
+    }
+
+    /// Returns whether the service stays with `fence: none`, without `fence`, and with a fence.
+    fn stays(lines: &str, run: &LastRun) -> [bool; 3] {
+        let shown = format!(
+            "Id=u.service\nResult=exit-code\nRemainAfterExit=yes\n\
+             InactiveExitTimestampMonotonic=1\n{lines}"
+        );
+        let unit = UnitState::read(&shown).remove(0);
+        [StopRule::Never, StopRule::WithoutProcess, StopRule::Always]
+            .map(|rule| rule.judge(&unit, run).is_some())
+    }
+
+    #[test]
+    fn without_a_fence_only_a_unit_without_processes_stays_after_a_failed_stop() {
+        for (lines, has_forked, is_kept) in [
+            ("Type=oneshot\nExecMainExitTimestampMonotonic=2", false, true),
+            ("Type=simple\nExecMainExitTimestampMonotonic=2", false, true),
+            ("Type=forking", false, true),
+            ("Type=forking", true, false),
+            ("Type=simple\nExecMainExitTimestampMonotonic=6", false, false),
+            ("Type=simple\nExecMainExitTimestampMonotonic=4\nExecMainStatus=9", false, false),
+            ("Type=simple\nRemainAfterExit=no", false, false),
+            ("Type=notify", false, false),
+        ] {
+            let run = LastRun { has_forked, stop: command("docker", 1), ..LastRun::default() };
+            let lines = format!("ActiveExitTimestampMonotonic=5\n{lines}");
+            assert_eq!(stays(&lines, &run), [false, is_kept, true], "{lines}");
+        }
+    }
+
+    #[test]
+    fn a_failed_cleanup_keeps_only_a_fenced_service_whose_start_has_done_something() {
+        for (result, first_start, cleanup, was_interrupted, wanted) in [
+            ("exit-code", 1, 0, false, [false, false, false]),
+            ("exit-code", 1, 1, false, [false, false, false]),
+            ("exit-code", 0, 0, false, [false, false, false]),
+            ("exit-code", 0, 1, false, [false, false, true]),
+            ("timeout", 1, 0, false, [false, false, true]),
+            ("exit-code", 1, 0, true, [false, true, true]),
+        ] {
+            let run = LastRun {
+                stop: NOT_RUN.to_owned(),
+                start: command("zpool", first_start),
+                stop_post: command(RECORDER, 0) + &command(CLEANUP, cleanup),
+                has_failed_start: true,
+                was_interrupted,
+                ..LastRun::default()
+            };
+            assert_eq!(stays(&format!("Type=oneshot\nResult={result}"), &run), wanted, "{run:?}");
         }
     }
 

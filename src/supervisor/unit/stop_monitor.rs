@@ -1,7 +1,7 @@
 //! Reports a stop that makes no progress, and ends it with a reset if the service asks for that.
 
-use std::convert::Infallible;
 use std::future::pending;
+use std::io;
 use std::time::Duration;
 
 use quorumd_client::messages::ServiceReport;
@@ -60,15 +60,16 @@ pub(super) async fn until_other_stop_hangs(units: &UnitGroup) -> String {
 }
 
 impl StopMonitor<'_> {
-    /// Stops the units, and returns when the kernel confirms that.
-    pub(super) async fn stop(self, reason: String) {
+    /// Stops the units, and returns when the kernel confirms that. Fails if a host without a fence
+    /// must give up in order to shut down.
+    pub(super) async fn stop(self, reason: String) -> io::Result<()> {
         tokio::select! {
-            () = self.units.stop() => {}
-            never = self.watch(reason) => match never {},
+            () = self.units.stop() => Ok(()),
+            failure = self.watch(reason) => Err(io::Error::other(failure)),
         }
     }
 
-    async fn watch(&self, reason: String) -> Infallible {
+    async fn watch(&self, reason: String) -> String {
         let mut sample = Sample::default();
         let mut progress_at = Instant::now();
         let mut excused_at = progress_at;
@@ -93,10 +94,15 @@ impl StopMonitor<'_> {
                         let name = self.units.name();
                         self.reporter.warn_journal(&format!("cannot stop {name}: {obstacle}"));
                     }
+                    let stuck_for = progress_at.max(excused_at).elapsed();
                     let remedy = if is_excused {
                         "; the unit gets all of its TimeoutStartSec=".to_owned()
+                    } else if self.units.fence() != Fence::None {
+                        self.escalate(stuck_for).await
+                    } else if stuck_for >= RESET_AFTER && self.is_abandoned().await {
+                        return format!("shutting down after a failed stop: {obstacle}");
                     } else {
-                        self.escalate(progress_at.max(excused_at).elapsed()).await
+                        String::new()
                     };
                     format!("{}{obstacle}{remedy}", ServiceReport::CANNOT_STOP)
                 }
@@ -133,10 +139,14 @@ impl StopMonitor<'_> {
         }
     }
 
+    /// Nobody can log in to a host that shuts down, and the cluster is losing it anyway.
+    async fn is_abandoned(&self) -> bool {
+        self.units.awaits_operator() && systemctl::is_shutting_down().await
+    }
+
     /// Resets the host if that is due and allowed. Otherwise returns the end of the report.
     async fn escalate(&self, stuck_for: Duration) -> String {
-        // Nobody can log in to a host that shuts down, and the cluster is losing it anyway.
-        let is_abandoned = self.units.awaits_operator() && systemctl::is_shutting_down().await;
+        let is_abandoned = self.is_abandoned().await;
         let may_reset = is_abandoned || self.units.fence() == Fence::Watchdog;
         let (true, Some(id)) = (may_reset, &self.units.id) else { return String::new() };
         if stuck_for < RESET_AFTER {

@@ -10,7 +10,7 @@ use super::footprint::Footprint;
 use super::group::UnitGroup;
 use super::lifecycle::LOOK_OFTEN;
 use super::notes::RuntimeDir;
-use crate::fence::Fence;
+use super::stop_command::StopRule;
 
 /// What is known about the units since the last lease.
 #[derive(Debug, Default)]
@@ -21,8 +21,8 @@ pub(super) struct Strays {
 }
 
 impl Strays {
-    pub(super) fn reset(&self, notes: &RuntimeDir, fence: Fence) {
-        self.footprint.replace(Some(Rc::new(Footprint::empty(notes, fence))));
+    pub(super) fn reset(&self, notes: &RuntimeDir, rule: StopRule) {
+        self.footprint.replace(Some(Rc::new(Footprint::empty(notes, rule))));
         self.has_other_holder.set(false);
     }
 

@@ -35,8 +35,8 @@ enum Phase<'a> {
     Idle(Activity<'a, String>),
     /// Ends with the reason why the units do not work on this host.
     Running(Activity<'a, StopCause>),
-    /// Ends when no unit runs.
-    Stopping(Activity<'a, ()>),
+    /// Ends when no unit runs, or fails if the lease must be left to expire.
+    Stopping(Activity<'a, io::Result<()>>),
 }
 
 pub(super) struct UnitTask<'a> {
@@ -65,7 +65,7 @@ impl<'a> UnitTask<'a> {
         notes: &'a RuntimeDir,
         runner: &Runner<'r>,
     ) -> Self {
-        units.strays.reset(notes, units.fence());
+        units.strays.reset(notes, units.stop_rule());
         Self {
             units,
             notes,
@@ -255,19 +255,19 @@ impl Work for UnitTask<'_> {
             };
             let units_ended = async {
                 match &mut self.phase {
-                    Phase::Idle(_) => None,
-                    Phase::Running(running) => Some(running.await),
+                    Phase::Idle(_) => Ok(None),
+                    Phase::Running(running) => Ok(Some(running.await)),
                     Phase::Stopping(stopping) => {
-                        stopping.await;
+                        let stopped = stopping.await;
                         self.phase = Phase::Idle(Box::pin(self.units.keep_stopped()));
-                        None
+                        stopped.map(|()| None)
                     }
                 }
             };
             let cause = tokio::select! {
                 biased;
                 refusal = refused => refusal?,
-                cause = units_ended => cause,
+                cause = units_ended => cause?,
             };
 
             // A cause only begins the stop. The work has ended when that stop is complete.

@@ -1,7 +1,8 @@
 //! Delays the stop of a pool or container until its unit has finished a start or reload.
 //!
 //! systemd would end the current command and skip `ExecStop=`, which only an operator or a reset
-//! can make up for. If the lease ends during the wait, the fence resets the host.
+//! can make up for. If the lease ends during the wait, a fence resets the host. Without one, the
+//! command is killed.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -2,7 +2,6 @@
 //! has its own `systemctl`, which represents running units by files. `.ci/systemd` tests the same
 //! with a real systemd.
 
-mod failed_start;
 mod health;
 mod names;
 mod unmanaged;

@@ -5,12 +5,12 @@ use std::time::Duration;
 use quorumd_base::{LeaseId, Priority, Span, Token};
 use quorumd_client::{BootInstant, Condition, HexId, HoldState, Loss, Place, StopCause};
 use quorumd_engine::replica::{self, RequestError, Submitter, Ticket};
+use quorumd_engine::state::{Acquire, QueueEntry, QueueKind, QueueName};
 use quorumd_engine::state::{Bind, Holder, Mode, NewLease, Operation, Outcome, WaitPolicy};
-use quorumd_engine::state::{QueueEntry, QueueKind, QueueName};
 use quorumd_supervisor::Event;
 use quorumd_supervisor::policy::QueueEntries;
 
-use super::{Role, WORK};
+use super::Role;
 use crate::cluster::{Cluster, SimEvent};
 use crate::lockers::{Lock, enter};
 use crate::workload::read;
@@ -50,10 +50,10 @@ enum Call {
 
 impl Cluster {
     /// Only an election can be unmanaged.
-    fn work_lock(&self) -> Lock {
+    pub(super) fn work_lock(&self, name: &'static str) -> Lock {
         let kind =
             if self.supervisors.markers.is_empty() { QueueKind::Lock } else { QueueKind::Election };
-        Lock { queue: QueueName { kind, name: WORK.into() }, slots: 1, mode: Mode::Exclusive }
+        Lock { queue: QueueName { kind, name: name.into() }, slots: 1, mode: Mode::Exclusive }
     }
 
     /// Returns the queue as the daemon of a host knows it, and the lease of that host.
@@ -70,7 +70,8 @@ impl Cluster {
                 view.machine.lease(entry.lease).map(|it| it.info.clone()).unwrap_or_default();
             place
         };
-        let queue = view.machine.queue(&self.work_lock().queue)?;
+        let lock = self.work_lock(self.supervisors.hosts[&node].service.name);
+        let queue = view.machine.queue(&lock.queue)?;
         let holders = queue.holders.iter().map(place).collect();
         let waiters = queue.waiters.iter().map(place).collect();
         Some((QueueEntries { holders, waiters }, HexId(own.get())))
@@ -90,7 +91,13 @@ impl Cluster {
             return self.request(node, role, Call::Submit(Operation::GrantLease(lease)));
         };
         if host.client.wants_lock && host.client.token.is_none() {
-            let acquire = enter(&self.work_lock(), Holder::Existing(lease), WaitPolicy::Wait);
+            let lock = self.work_lock(host.service.name);
+            let mut acquire = enter(&lock, Holder::Existing(lease), WaitPolicy::Wait);
+            if let Operation::Acquire(Acquire { value, .. }) = &mut acquire
+                && host.service.has_address
+            {
+                *value = host.service.claim().to_value("host").into();
+            }
             self.request(node, role, Call::Submit(acquire));
         }
         self.request(node, role, Call::Keepalive(lease));

@@ -7,7 +7,8 @@ use quorumd_supervisor::policy::Preference;
 use quorumd_supervisor::{Event, Supervisor, WorkKind};
 use rustix::process::Signal;
 
-use super::{Host, MILLISECOND, NEVER, Process, Role, Service};
+use super::slips::RENAMED;
+use super::{Host, MILLISECOND, NEVER, Process, Role, Service, WORK};
 use crate::cluster::Cluster;
 
 impl Host {
@@ -35,20 +36,27 @@ impl Cluster {
 
     pub(super) fn random_host(&mut self, node: usize) -> Host {
         let stop_time = Duration::from_millis(self.rng.below(2_000));
+        // In these runs, the file has a new name on some hosts, and only its address excludes them.
+        let is_renamed = self.plan.seed % 4 == 3;
+        let name = if is_renamed && self.rng.chance(1, 2) { RENAMED } else { WORK };
         let kind = match self.rng.below(6) {
             0 => WorkKind::Address,
             1 => WorkKind::FencedUnits(stop_time),
             2 | 3 => WorkKind::Units(stop_time),
+            _ if is_renamed => WorkKind::Address,
             _ => WorkKind::Command,
         };
 
         // Leases are as short as possible, so that many of them expire.
-        let has_address = kind == WorkKind::Address;
+        let has_address = is_renamed || kind == WorkKind::Address;
         let ttl = if has_address { 2_800 } else { self.rng.between(1_000, 2_500) };
         let ttl = Duration::from_millis(ttl);
         let priority = self.rng.chance(1, 6).into();
         let preference = Preference { priority, preempts: self.rng.chance(1, 2) };
-        let service = Service { kind, ttl, has_address, preference, check_interval: ttl / 10 };
+        let is_container = kind == WorkKind::Units(stop_time) && stop_time.as_millis() % 2 == 1;
+        let check_interval = ttl / 10;
+        let service =
+            Service { name, kind, ttl, has_address, is_container, preference, check_interval };
 
         Host {
             sick_at: self.now + self.rng.below(20_000 * MILLISECOND),

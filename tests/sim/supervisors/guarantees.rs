@@ -10,8 +10,9 @@ use std::time::Duration;
 use quorumd_supervisor::WorkKind;
 use quorumd_supervisor::policy::Preference;
 
+use super::slips::RENAMED;
 use super::work::CHECK_FAILURES;
-use super::{MILLISECOND, NEVER, Service};
+use super::{MILLISECOND, NEVER, Service, WORK};
 use crate::cluster::{Cluster, SimEvent};
 use crate::failover::STEP;
 use crate::many;
@@ -96,6 +97,8 @@ impl Cluster {
         self.nodes.iter_mut().for_each(|host| host.clock.stop_slewing());
 
         let holder = self.start_service(Service {
+            name: WORK,
+            is_container: false,
             kind,
             ttl: Duration::from_millis(ttl),
             has_address: kind != WorkKind::Command,
@@ -124,7 +127,11 @@ impl Cluster {
         }
 
         for node in self.hosts_except(holder) {
-            self.supervisors.files.insert(node, service);
+            // `unmanage` applies to one name.
+            let may_rename = service.has_address && self.supervisors.markers.is_empty();
+            let is_renamed = may_rename && (self.plan.seed as usize + node).is_multiple_of(5);
+            let name = if is_renamed { RENAMED } else { service.name };
+            self.supervisors.files.insert(node, Service { name, ..service });
             self.supervise(node);
         }
         let pause = self.rng.between(2 * SECOND, 5 * SECOND);
@@ -304,6 +311,8 @@ fn a_virtual_ip_returns_to_its_holder_when_a_slow_leader_is_replaced() {
         let plan = Plan::leaning(Lean::Services, seed);
         let mut cluster = Cluster::new(plan, Trace::new(Keep::Nothing));
         let holder = cluster.start_service(Service {
+            name: WORK,
+            is_container: false,
             kind: WorkKind::Address,
             ttl: Duration::from_millis(2_800),
             has_address: true,

@@ -39,6 +39,8 @@ impl Cluster {
         let stop_time = Duration::from_millis(500);
         let kinds = [WorkKind::Units(stop_time), WorkKind::FencedUnits(stop_time)];
         let mut holder = self.start_service(Service {
+            name: WORK,
+            is_container: false,
             kind: kinds[self.plan.seed as usize % 2],
             ttl: Duration::from_secs(4),
             has_address: true,

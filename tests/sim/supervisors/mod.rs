@@ -3,13 +3,14 @@
 //! [`Supervisor`] and [`Lifecycle`] in `work.rs`. `client.rs` sends their requests.
 //!
 //! No work may run after its lease has ended, under the random faults of `faults.rs` and of the
-//! cluster. `guarantees.rs` checks that the work does run during a single fault, and
-//! `maintenance.rs` adds `unmanage` and `manage`.
+//! cluster. `guarantees.rs` checks that the work does run during a single fault,
+//! `maintenance.rs` adds `unmanage` and `manage`, and `slips.rs` renamed files and failed stops.
 
 mod client;
 mod faults;
 mod guarantees;
 mod maintenance;
+mod slips;
 mod steps;
 mod work;
 
@@ -52,9 +53,13 @@ pub struct Supervisors {
 
 #[derive(Clone, Copy, Debug)]
 struct Service {
+    /// The name of its lock or election.
+    name: &'static str,
     kind: WorkKind,
     ttl: Duration,
     has_address: bool,
+    /// True if the work runs outside its unit, and the file has no `fence`.
+    is_container: bool,
     preference: Preference,
     check_interval: Duration,
 }
@@ -82,6 +87,9 @@ struct Host {
     own_end: Option<StopCause>,
     outcome: Option<Outcome>,
     is_stopping: bool,
+    must_fail_stop: bool,
+    /// True if systemd counts the unit of a container as stopped, although it may still run.
+    has_failed_stop: bool,
     address_expires_at: u64,
     address_renew_at: u64,
 
@@ -160,6 +168,8 @@ impl Host {
             own_end: None,
             outcome: None,
             is_stopping: false,
+            must_fail_stop: false,
+            has_failed_stop: false,
             address_expires_at: 0,
             address_renew_at: NEVER,
             sick_at: NEVER,

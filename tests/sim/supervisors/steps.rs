@@ -30,7 +30,10 @@ impl Cluster {
         let now = self.now;
         let local = self.boottime(node);
         let has_daemon = self.nodes[node].process.is_some();
-        let obstacle = self.obstacle(node);
+        let mut obstacle = self.obstacle(node);
+        if matches!(self.host(node).step, Step::Qualify | Step::AwaitChange(_)) {
+            obstacle = obstacle.or_else(|| self.address_obstacle(node));
+        }
         let host = self.host(node);
 
         match host.step.clone() {
@@ -126,6 +129,7 @@ impl Cluster {
             has_obstacle: self.obstacle(node).is_some(),
             is_outranked: better_behind(&entries, own).is_some(),
             was_moved_here: false,
+            contest: self.contest(node),
         })
     }
 

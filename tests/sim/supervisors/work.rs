@@ -19,7 +19,9 @@ impl Host {
         let has_ended = match self.work {
             Work::NotStarted => false,
             Work::Ordered => !has_guard,
-            Work::Until(end) => now >= end && self.lifecycle.is_none(),
+            Work::Until(end) => {
+                (now >= end || self.overlooks_failed_stop()) && self.lifecycle.is_none()
+            }
         };
 
         // The supervisor of a command waits for the exit of its guard.
@@ -65,6 +67,7 @@ impl Cluster {
         host.work = Work::Until(end);
         host.work_lease = host.client.lease;
         host.is_stopping = false;
+        host.has_failed_stop = false;
         host.address_expires_at = now;
         host.address_renew_at = if host.service.has_address { now } else { NEVER };
 
@@ -173,7 +176,7 @@ impl Cluster {
     fn terminate_work(&mut self, node: usize) {
         let now = self.now;
         let stops_at = now + self.rng.below(200 * MILLISECOND);
-        let ignores_signal = self.is_unlucky(2);
+        let ignores_signal = self.is_unlucky(2) || self.host(node).must_fail_stop;
         let host = self.host(node);
         host.lifecycle = None;
         let was_stopping = std::mem::replace(&mut host.is_stopping, true);
@@ -185,6 +188,11 @@ impl Cluster {
             // These units are stuck for much longer than a lease.
             WorkKind::FencedUnits(_) if host.work_runs(now) => {
                 host.work = Work::Until(now + 8_000 * MILLISECOND);
+            }
+            // An operator completes the stop, at the latest when SIGKILL would be due.
+            _ if host.service.is_container => {
+                host.has_failed_stop = true;
+                self.count_supervised("stops failed");
             }
             _ => {}
         }

@@ -8,7 +8,9 @@ use quorumd_supervisor::command::processes::descendants;
 use quorumd_supervisor::exit::{COMMAND_NOT_FOUND, HOLD_LOST};
 use rustix::process::{Signal, kill_process};
 
-use super::lock_scene::{Promise, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running};
+use super::lock_scene::{
+    Promise, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running,
+};
 
 #[tokio::test]
 async fn command_gets_its_environment_and_its_status_is_returned() {

@@ -1,7 +1,5 @@
 //! The table of virtual IPs in `quorumctl status`.
 
-use std::collections::BTreeMap;
-
 use quorumd_client::ServiceView;
 use quorumd_support::terminal::escaped;
 use serde::Serialize;
@@ -40,31 +38,5 @@ pub(crate) fn locations_table(all: &[Location]) -> Option<String> {
         let node = it.node.as_deref().unwrap_or("no host").to_owned();
         vec![it.name.clone(), node, it.address.clone().unwrap_or_default(), it.next.join(", ")]
     }));
-    let mut text = table(&rows);
-
-    let mut names = BTreeMap::new();
-    for Location { name, address, .. } in all {
-        if let Some(ip) = address.as_deref().and_then(|it| it.split(['/', ',']).next())
-            && let Some(first) = names.insert(ip, name)
-        {
-            text += &format!("\nwarning: {ip} is both {first} and {name}: use one name everywhere");
-        }
-    }
-    (!all.is_empty()).then_some(text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Location, locations_table};
-
-    #[test]
-    fn one_address_under_two_names_is_reported() {
-        let all = [("Web", "::1/64 dev a"), ("db", "::2/64 dev a"), ("web", "::1/128 dev b")];
-        let all = all.map(|(name, address)| {
-            let (name, address) = (name.to_owned(), Some(address.to_owned()));
-            Location { name, address, ..Location::default() }
-        });
-        assert!(locations_table(&all).unwrap().contains("::1 is both Web and web"));
-        assert!(!locations_table(&all[1..]).unwrap().contains("warning"));
-    }
+    (!all.is_empty()).then(|| table(&rows))
 }

@@ -15,7 +15,6 @@ use quorumd_supervisor::service::check::{Check, unusable_units};
 use quorumd_supervisor::service::claimed::{Claims, FILES};
 use quorumd_supervisor::service::file::{Followed, ServiceOptions, load};
 use quorumd_supervisor::service::run_service;
-use quorumd_supervisor::unit::failed_start_warnings;
 use quorumd_support::terminal::print_note;
 
 use crate::commands::work::NotesOption;
@@ -57,7 +56,7 @@ impl Service {
         let Self { name, config, .. } = self;
         let path = config.unwrap_or_else(|| Path::new(FILES).join(format!("{name}.yaml")));
         if self.check {
-            return check_file(session, &name, &path).await;
+            return check_file(session, &name, &path);
         }
 
         let id = ServiceId { kind: ServiceKind::Service, name };
@@ -74,7 +73,7 @@ impl Service {
 }
 
 /// Checks the file of the service `name`, and prints what it says.
-async fn check_file(session: &Session, name: &str, path: &Path) -> Result<u8, Failure> {
+fn check_file(session: &Session, name: &str, path: &Path) -> Result<u8, Failure> {
     let options = read_file(name, path)?;
     if let Some(conflict) = options.units.iter().find_map(|unit| Claims::new(name).conflict(unit)) {
         return Err(Failure::new(USAGE, conflict));
@@ -87,8 +86,7 @@ async fn check_file(session: &Session, name: &str, path: &Path) -> Result<u8, Fa
     });
     let is_empty = !options.has_work();
     let empty = is_empty.then(|| "this host would lead without units or addresses".to_owned());
-    let mut units = unusable_units(&options.units);
-    units.extend(failed_start_warnings(&options.units, options.fence).await);
+    let units = unusable_units(&options.units);
 
     for warning in [interface, check, empty].into_iter().flatten().chain(units) {
         print_note(&format!("{warning} (warning)"));
@@ -148,6 +146,7 @@ fn summary(options: &ServiceOptions) -> String {
     let priority = options.priority;
     let of = if options.units.is_empty() && !options.addresses.is_empty() { "of" } else { "on" };
     let mut line = format!("valid: {parts} {of} {host}; ttl {ttl}, priority {priority}");
+    line.extend(options.segment.iter().map(|segment| format!(", in the segment {segment}")));
     line.extend(options.preempts.then_some(", preempts"));
     line.extend(options.check.iter().map(|it| format!(", a check every {}", time(it.interval))));
     line.extend((options.fence == Fence::Reboot).then_some(", fenced by a reboot"));

@@ -125,7 +125,7 @@ impl Offer {
 fn closed(route: &Route) -> ApiError {
     let alternative = match route.pattern.split('/').nth(2) {
         Some("leases") => "renew the lease with keepalives, or use a lock with \"for\" and \"pid\"",
-        Some("services" | "management") => {
+        Some("addresses" | "management" | "services") => {
             "services and virtual IPs run on a member; here, use `quorumctl elect` or /v1/lead"
         }
         _ => "send it to the socket of a member, as by running `quorumctl` there",

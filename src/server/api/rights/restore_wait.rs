@@ -73,7 +73,7 @@ pub(crate) async fn check_route(
     }
     let is_administrator = context.may(subject, RequiredRight::Admin);
     match (method, pattern) {
-        (_, "/v1/services" | "/v1/reports/{*rest}") => Ok(()),
+        (_, "/v1/addresses/{*rest}" | "/v1/services" | "/v1/reports/{*rest}") => Ok(()),
         ("GET", "/v1/locks" | "/v1/elections" | "/v1/leases") if is_administrator => Ok(()),
         // Drains, pauses and reservations are reserved keys. `check_keys` refuses all others.
         (_, "/v1/kv" | "/v1/kv/{*rest}" | "/v1/txn") if is_administrator => {

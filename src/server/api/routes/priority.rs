@@ -44,7 +44,7 @@ pub fn of(context: &Context, request: &ApiRequest, route: &Route) -> Priority {
 fn is_never_for_applications(route: &Route) -> bool {
     match route.pattern {
         "/v1/backup" => false,
-        "/v1/management/{*rest}" | "/v1/reports/{*rest}" => true,
+        "/v1/addresses/{*rest}" | "/v1/management/{*rest}" | "/v1/reports/{*rest}" => true,
         _ => route.access == Access::Administrator,
     }
 }

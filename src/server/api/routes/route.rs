@@ -173,6 +173,7 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/barriers/{*rest}"         Rules         Hold   Once   barrier::remove_place;
     GET    "/v1/services"                 Rules         Closed Again  services::list;
     DELETE "/v1/services/{*rest}"         Administrator Closed Once   services::remove;
+    GET    "/v1/addresses/{*rest}"        Rules         Closed Again  services::addresses::list;
     POST   "/v1/management/{*rest}"       Rules         Closed Once   management::take_step;
     PUT    "/v1/reports/{*rest}"          Rules         Hold   Again  services::put_report;
     DELETE "/v1/reports/{*rest}"          Rules         Hold   Again  services::delete_report;

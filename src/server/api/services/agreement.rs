@@ -51,8 +51,7 @@ impl<'a> Files<'a> {
         }
 
         // A report from 0.7.0 has the IPs only among its settings.
-        let ips = file.settings.get("addresses")?.trim_matches(['[', ']']);
-        (!ips.is_empty()).then(|| ips.to_owned())
+        file.listed_ips().map(str::to_owned)
     }
 
     /// Sums up all differences and edits, those that are problems first.

@@ -5,6 +5,7 @@
 //! from its queue. Start at `facts.rs`, which collects both from the store for `verdict.rs` to
 //! judge. `rule_records.rs` says what takes the place of reports behind agents.
 
+pub(super) mod addresses;
 pub(super) mod agent_reports;
 mod agents;
 mod agreement;

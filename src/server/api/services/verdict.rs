@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use quorumd_base::{AgentName, age_ms};
 use quorumd_client::messages::{
-    CandidateState, CandidateView, EndReason, FileReport, Remark, ServiceFailure,
-    ServiceKind, ServiceProblem, ServiceProblemCode as Code, ServiceReport, ServiceState,
-    ServiceView,
+    CandidateState, CandidateView, EndReason, FileReport, Remark, ServiceFailure, ServiceKind,
+    ServiceProblem, ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
 };
 
 use super::agreement::Files;
@@ -249,6 +248,13 @@ fn outage(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<String> {
 
 /// Returns what endangers a service that has no outage.
 fn risk(view: &ServiceView, entry: &Entry, hosts: &Hosts) -> Option<ServiceProblem> {
+    for CandidateView { host, .. } in &view.candidates {
+        if let Some(obstacle) = entry.report(host).and_then(unfenced_failed_stop) {
+            let text = format!("it may still run on {host}, which has lost its lease: {obstacle}");
+            return problem(Code::Failed, text);
+        }
+    }
+
     let conflict = view.hosts.iter().find_map(|host| entry.report(host)?.conflict.clone());
     if let Some(conflict) = conflict {
         return problem(Code::AddressConflict, conflict);
@@ -265,6 +271,12 @@ fn risk(view: &ServiceView, entry: &Entry, hosts: &Hosts) -> Option<ServiceProbl
         return None;
     }
     problem(Code::NoStandby, format!("no other host can take over: {}", reasons(&lost)))
+}
+
+/// Returns the obstacle of a stop that no reset ends. It can outlast the lease.
+fn unfenced_failed_stop(report: &ServiceReport) -> Option<&str> {
+    let Remark::CannotStop(obstacle) = Remark::read(&report.detail) else { return None };
+    report.file.as_ref()?.lacks_fence().then_some(obstacle)
 }
 
 /// Returns what the service waits for, and its pause, its move or its missing hosts.
@@ -396,6 +408,9 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
     let current = report.filter(|report| report.state == state || report.is_of_application());
     let (state, detail) = match (state, hosts.behind.get(host)) {
         (Standby | Following | Absent, Some(reason)) => (Unfit, reason.as_str()),
+        (Absent, None) if report.and_then(unfenced_failed_stop).is_some() => {
+            (Unfit, report.map_or("", |report| &report.detail))
+        }
         (Running | Starting | Standby | Following, _) if files.lacks_work(host) => {
             (Unfit, FileReport::LACKS_WORK)
         }

@@ -12,7 +12,8 @@ const NOW_MS: u64 = 100_000_000;
 /// `reports` has each host's state, followed by its marks: `holds`, `waits`, `drained`, `slot` (to
 /// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`,
 /// `stuck` (in a stop), `broken`, `behind`, `silent` (without a report), `new` (as a holder),
-/// `program` (instead of a supervisor), `edited`, `future` (by a day), and `=UNITS` for its file.
+/// `program` (instead of a supervisor), `edited`, `future` (by a day), `fenced`, and
+/// `=UNITS` for its file.
 fn judged(id: &str, reports: &str) -> ServiceView {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
     entry.holder_reports = id.starts_with("service/") && !reports.contains("program");
@@ -36,7 +37,9 @@ fn judged(id: &str, reports: &str) -> ServiceView {
         report.conflict = host_if("conflict");
         report.overdue_at_ms = host_if("late").map(|_| NOW_MS - 1);
         report.file = words.iter().find_map(|word| word.strip_prefix('=')).map(|units| {
-            let settings = [("units".to_owned(), units.to_owned())].into();
+            let fence = if words.contains(&"fenced") { "set" } else { "none" };
+            let settings = [("fence", fence), ("units", units)];
+            let settings = settings.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
             let mut file = FileReport::new(settings, since_ms, !units.is_empty());
             file.edit = host_if("edited").map(|detail| ServiceFailure { at_ms: since_ms, detail });
             file
@@ -103,6 +106,8 @@ fn an_outage_is_a_problem_and_maintenance_is_not() {
         ("stopping holds stuck, standby waits", "stopping down!"),
         ("stopping holds paused stuck, standby", "stopping down!"),
         ("stopping holds old, standby waits", "stopping down!"),
+        ("running holds, standby waits, stopping =a stuck", "running failed!"),
+        ("running holds, standby waits, stopping =a fenced stuck", "running"),
         ("running holds, unfit failed, standby waits failed", "running"),
         ("starting holds failed, unfit failed, standby waits", "starting"),
         ("running holds failed, unfit failed, standby waits failed", "starting down!"),

@@ -35,6 +35,7 @@ fn target(pattern: &str) -> String {
     match pattern {
         "/v1/kv" | "/v1/log" | "/v1/watch" => path + "?prefix=a",
         "/v1/diff" => path + "?prefix=a&since=1",
+        "/v1/addresses/{*rest}" => pattern.replace("{*rest}", "service/a?ips=10.0.0.1"),
         "/v1/management/{*rest}" => pattern.replace("{*rest}", "service/a?step=block"),
         "/v1/reports/{*rest}" => pattern.replace("{*rest}", "election/a"),
         _ => path,

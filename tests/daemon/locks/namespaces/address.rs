@@ -7,6 +7,7 @@
 //! ```
 
 mod killed;
+mod shared;
 
 use std::fs::{self, File};
 use std::io::ErrorKind;

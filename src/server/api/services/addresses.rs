@@ -1,0 +1,82 @@
+//! Handles `/v1/addresses`: which other services have one of a service's virtual IPs.
+//!
+//! A supervisor may read only its own election, so the daemon searches the others for it.
+
+use http::StatusCode;
+use quorumd_client::messages::{
+    AddressClaim, AddressHolder, AddressesAnswer, ServiceId, ServiceKind,
+};
+use quorumd_engine::state::{QueueEntry, QueueKind, QueueName, StateMachine};
+
+use super::facts::{queue_of, report_of};
+use super::{id_of, rule_records};
+use crate::api::context::Context;
+use crate::api::rights::permit::use_queue;
+use crate::node::NodeStatus;
+use crate::sidecar::http::problem::{ApiError, ApiResult};
+use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::http::response::{StoreVersion, json};
+
+const ELECTION_PREFIX: &str = "service/";
+
+/// `GET /v1/addresses/service/{name}`
+pub(in crate::api) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
+    let own = id_of(&request)?;
+    let Some(election) = queue_of(&own).filter(|_| own.kind == ServiceKind::Service) else {
+        return Err(ApiError::invalid("only a service file has virtual IPs: write service/NAME"));
+    };
+    context.permit(&request.subject, vec![use_queue(&election)])?;
+
+    let params = request.params(&["consistency", "ips", "min_revision", "segment"])?;
+    let [ips, segment] = ["ips", "segment"].map(|name| params.bytes(name).unwrap_or_default());
+    let claim =
+        AddressClaim::parse(&String::from_utf8_lossy(&ips), &String::from_utf8_lossy(&segment));
+    let claim =
+        claim.ok_or_else(|| ApiError::invalid("\"ips\" must be IPs, separated by commas"))?;
+    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+
+    let status = context.node.status();
+    let holders = holders(&context.node.view().machine, &status, &election, &claim);
+    Ok(json(StatusCode::OK, &AddressesAnswer { holders }, StoreVersion::of(&context.node.view())))
+}
+
+fn holders(
+    machine: &StateMachine,
+    status: &NodeStatus,
+    own: &QueueName,
+    wanted: &AddressClaim,
+) -> Vec<AddressHolder> {
+    let holder = |election: QueueName| {
+        let id = ServiceId::parse(str::from_utf8(&election.name).ok()?)?;
+        let leader = machine.holders(&election).into_iter().next()?;
+
+        // Agents run no service files, and must not be able to block an address.
+        if rule_records::agent_of(machine, &leader).is_some() {
+            return None;
+        }
+        let node = status.recorded_name(machine, machine.lease(leader.lease)?.node);
+        let address = claim_of(machine, &id, &leader, node.as_deref())?.conflict(wanted)?;
+        Some(AddressHolder { address: address.to_string(), service: id.name, node })
+    };
+
+    let first = QueueName { kind: QueueKind::Election, name: ELECTION_PREFIX.into() };
+    let elections = machine.queues_from(first);
+    let of_services = elections.take_while(|it| it.name.starts_with(ELECTION_PREFIX.as_bytes()));
+    of_services.filter(|election| election != own).filter_map(holder).collect()
+}
+
+fn claim_of(
+    machine: &StateMachine,
+    id: &ServiceId,
+    leader: &QueueEntry,
+    node: Option<&str>,
+) -> Option<AddressClaim> {
+    if let Some(claim) = AddressClaim::from_value(&leader.value) {
+        return Some(claim);
+    }
+
+    // A supervisor of 0.7.0 has the IPs only among the settings of its report.
+    let file = report_of(machine, node?, id)?.file.filter(|file| file.address.is_none())?;
+    let ips = file.listed_ips()?.split(", ").filter_map(|ip| ip.parse().ok()).collect();
+    Some(AddressClaim { ips, segment: String::new() })
+}
