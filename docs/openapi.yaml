@@ -2452,6 +2452,20 @@ components:
         ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live of the new lease, from `1s` to `24h`. Default: `10s`."}
         wait: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The longest time to wait for the lock; `0s` does not wait. Default: no limit."}
       type: "object"
+    AddressHolder:
+      description: "A service whose leader has a virtual IP, or may be about to add it."
+      properties:
+        address: {"description":"The lowest of the requested IPs that the service has.","type":"string"}
+        node: {"description":"The host of its leader. Null if that is unknown.","type":["string","null"]}
+        service: {"description":"The name of the service.","type":"string"}
+      required: ["address","service","node"]
+      type: "object"
+    AddressesAnswer:
+      description: "The other services that have one of the requested virtual IPs."
+      properties:
+        holders: {"description":"One entry for each service, ordered by name.","items":{"$ref":"#/components/schemas/AddressHolder"},"type":"array"}
+      required: ["holders"]
+      type: "object"
     AgentKeyView:
       description: "The key of an agent token."
       properties:
@@ -3641,7 +3655,7 @@ components:
         - `down`: A service works on no host, and is not paused.
         - `no_standby`: A service has several candidates, but none of them could take it over.
         - `address_conflict`: Another machine answers for a virtual IP of a service.
-        - `failed`: A job has failed, a file cannot be rendered, the rollout of a service file is incomplete, the host of a service receives no changes, or a service has been unmanaged for a day.
+        - `failed`: A job has failed, a file cannot be rendered, the rollout of a service file is incomplete, the host of a service receives no changes, a former host has failed to stop it, or a service has been unmanaged for a day.
         - `interrupted`: A job was interrupted.
         - `overdue`: A job is overdue.
       enum: ["down","no_standby","address_conflict","failed","interrupted","overdue"]

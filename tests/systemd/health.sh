@@ -283,21 +283,31 @@ unfenced_daemons() {
     begin_box 'check: {command: [pgrep, -fx, sleep infinity], interval: 200ms}'
     inside web2 systemctl kill --signal=KILL box
     fails_over "so has the crashed daemon of an init script"
+
+    put_file box.service '[Service]' RemainAfterExit=yes 'ExecStart=sleep infinity' \
+        'ExecReload=sleep infinity' ExecStop=false TimeoutStartSec=1h
+    begin_box
+    inside web2 systemctl reload --no-block box
+    until_so 20 "the reload lasts" is reload 'inside web2 systemctl show -P SubState box'
+    ctl move box >/dev/null
+    fails_over "a daemon's stop does not wait for a reload that hangs"
 }
 
-# The stop needs the user, the variables and the specifiers of its unit.
+# The stop needs the user, the variables and the specifiers of its unit, and must precede the unit's
+# own ExecStopPost=.
 failed_starts() {
     local fence
     on_all install -d -o nobody /run/work
     put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes User=nobody \
         Environment=DIRECTORY=/run/work \
         "ExecStart=sh -c 'touch /run/work/%N; test ! -e /run/refuse'" \
-        "ExecStop=sh -c 'id -un >>/run/work/stops' ; rm \${DIRECTORY}/%N" 'ExecStop=test ! -e /run/refuse'
+        "ExecStop=sh -c 'id -un >>/run/work/stops' ; rm \${DIRECTORY}/%N" 'ExecStop=test ! -e /run/refuse' \
+        'ExecStopPost=test ! -e /run/work/%N'
     for fence in '' 'fence: reboot'; do
-        begin_box "$fence"
+        service_file box 'units: [box]' "$fence"
+        on_all systemctl daemon-reload
         inside web2 touch /run/refuse
-        inside web3 systemctl stop quorumd-service@box
-        inside web2 systemctl restart quorumd-service@box
+        inside web2 systemctl start quorumd-service@box
         until_so 30 "the start fails" listed 'box.service could not be started' box
         inside web3 systemctl start quorumd-service@box
         fails_over "a failed start fails over, although its stop fails too (${fence:-no fence})"

@@ -71,10 +71,9 @@ pub(super) fn drop_ins(host: &Host) -> BTreeMap<String, String> {
         // A loaded unit counts towards the time to stop, so other followers are left out.
         let followers = all.iter().filter(|unit| may_remain_after_exit(units, unit));
         for unit in listed.iter().chain(followers) {
-            let settings = host.files.settings_of(unit);
-            if host.fenced.contains(name) || is_pool(&settings) {
+            if host.fenced.contains(name) || is_pool(&host.files.settings_of(unit, |_| true)) {
                 output.keep_loaded(name, unit);
-                output.record_ends(name, unit, &settings);
+                output.record_ends(name, unit, &host.files);
             }
         }
     }
@@ -125,23 +124,29 @@ impl Output<'_> {
     }
 
     /// Makes a pool or container record how it has ended, and stop after a failed start.
-    fn record_ends(&mut self, service: &str, unit: &str, settings: &Settings) {
+    fn record_ends(&mut self, service: &str, unit: &str, files: &UnitFiles) {
+        let settings = files.settings_of(unit, |_| true);
         // The file of a linked unit may be on a disk that is not mounted yet.
         let is_unknown = !settings.has("ExecStart");
-        if unit_type(unit) != "service" || !(is_unknown || is_pool(settings)) {
+        if unit_type(unit) != "service" || !(is_unknown || is_pool(&settings)) {
             return;
         }
 
         let directory = format!("/run/quorumd-service/{service}");
-        let mut lines = vec!["[Service]".to_owned(), end_record::setting(&directory)];
+        let mut lines = vec![end_record::setting(&directory)];
         let stop_commands = settings.commands("ExecStop").into_iter();
         lines.extend(stop_commands.filter_map(|it| end_record::cleanup_setting(&directory, it)));
 
-        // Only where it is needed, because earlier supervisors take it for the unit's own.
-        if ["ExecReload", "ExecStop", "ExecStopPost"].iter().all(|key| settings.has(key)) {
-            lines.push(end_record::stop_setting(&directory));
+        // These must come first. An error in the unit's own commands would end the list, and a
+        // reload of systemd in them would erase what is to be recorded.
+        let name = format!("quorumd-ends-{service}.conf");
+        let earlier = files.settings_of(unit, |drop_in| drop_in < name.as_str());
+        let own = earlier.commands("ExecStopPost");
+        if !own.is_empty() {
+            lines.insert(0, "ExecStopPost=".to_owned());
+            lines.extend(own.iter().map(|command| format!("ExecStopPost={command}")));
         }
-        self.files.insert(format!("{unit}.d/quorumd-ends-{service}.conf"), lines.join("\n") + "\n");
+        self.files.insert(format!("{unit}.d/{name}"), format!("[Service]\n{}\n", lines.join("\n")));
     }
 
     /// systemd checks a file system before it looks at the conditions of the mount. On a standby,

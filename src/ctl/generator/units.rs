@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::names::{instance, is_template, stem, template, with_instance};
+use super::names::{instance, is_template, stem, template, unit_type, with_instance};
 use super::settings::Settings;
 
 /// The content of all unit directories, by the path below the directory. Of several entries with
@@ -19,16 +19,26 @@ pub(super) struct UnitFiles {
 }
 
 impl UnitFiles {
-    /// Returns the settings of one unit, with those of its template and of all its drop-ins.
-    pub(super) fn settings_of(&self, unit: &str) -> Settings {
-        let template = template(unit);
-        let main_name = self.links.get(unit).filter(|target| is_alias(unit, target));
-        let names = [template.as_deref(), Some(unit), main_name.map(String::as_str)];
+    /// Returns the settings of one unit, with those of its template and of the drop-ins whose file
+    /// names are `wanted`.
+    pub(super) fn settings_of(&self, unit: &str, wanted: impl Fn(&str) -> bool) -> Settings {
+        // `service.d` and `a-.service.d` apply to `a-b.service` too.
+        let kind = unit_type(unit);
+        let mut names = vec![kind.to_owned()];
+        names.extend(unit.match_indices('-').map(|(at, _)| format!("{}.{kind}", &unit[..=at])));
+        names.extend(template(unit));
+        names.push(unit.to_owned());
+
+        // An alias stands for a unit, and so does each link to that unit.
+        let main =
+            self.links.get(unit).filter(|it| is_alias(unit, it)).map_or(unit, String::as_str);
+        let aliases = self.links.iter().filter(|(path, it)| *it == main && is_alias(path, it));
+        names.extend(aliases.map(|(alias, _)| alias.clone()).chain([main.to_owned()]));
 
         // Of two files for the same purpose, that of the later name counts.
         let mut file = "";
         let mut drop_ins = BTreeMap::new();
-        for name in names.into_iter().flatten() {
+        for name in &names {
             file = self.texts.get(name).map_or(file, String::as_str);
             let directory = format!("{name}.d/");
             let later = self.texts.range(directory.clone()..);
@@ -39,6 +49,7 @@ impl UnitFiles {
             );
         }
 
+        drop_ins.retain(|name, _| wanted(name));
         let mut settings = Settings::default();
         [file].into_iter().chain(drop_ins.into_values()).for_each(|text| settings.read(text));
         settings

@@ -88,6 +88,7 @@ fn shared_settings(options: &ServiceOptions) -> BTreeMap<String, String> {
         ("addresses", list(&ips)),
         ("check", presence(options.check.is_some())),
         ("fence", presence(options.fence != Fence::None)),
+        ("fence: none", presence(options.fence == Fence::None && !options.omits_fence)),
         ("follows", follows),
         ("segment", options.segment.as_ref().map_or("none".to_owned(), |it| format!("{it:?}"))),
         ("units", list(&options.units)),
@@ -126,7 +127,7 @@ mod tests {
         assert_eq!(settings(one), settings(two));
         assert_eq!(
             settings(one).into_values().collect::<Vec<_>>().join("; "),
-            r#"[10.0.0.1, 10.0.0.2]; set; set; the key "k"; none; [b.service, a.service]"#
+            r#"[10.0.0.1, 10.0.0.2]; set; set; none; the key "k"; none; [b.service, a.service]"#
         );
     }
 

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 use super::notes::{ENDS, NOTE, RuntimeDir};
 use super::state::UnitState;
-use super::stop_command::{self, CLEANUP, RECORDER};
+use super::stop_command::{self, CLEANUP};
 use super::systemctl;
 
 const ENTER: &str = r#"PATH=/usr/bin:/bin; umask 077; [ -d "$1" ] || exit 0;
@@ -36,13 +36,11 @@ const IF_START_FAILED: &str = r#"[ -e "$1/$INVOCATION_ID" ] && shift && exec "$@
 
 /// Returns the setting that makes a unit write its record to the directory of its supervisor.
 pub fn setting(directory: &str) -> String {
-    command("ExecStopPost", SCRIPT, directory)
-}
-
-/// Returns the setting that records that `ExecStop=` was not skipped. The unit's own
-/// `ExecStopPost=` runs before that of [`setting`], and systemd may reload meanwhile.
-pub fn stop_setting(directory: &str) -> String {
-    command("ExecStop", r#"echo "$INVOCATION_ID" >stopped"#, directory)
+    let script = format!("{ENTER}\n    {SCRIPT}").replace('$', "$$").replace('\n', " \\\n");
+    let directory = directory.replace('\\', r"\\");
+    format!(
+        "ExecStopPost=-+/bin/sh -c '{script}' \\\n    quorumd-end-record {directory} {ENDS} %n {NOTE}"
+    )
 }
 
 /// Returns the setting that runs one command of `ExecStop=` after a failed start, whatever the
@@ -63,12 +61,6 @@ pub fn cleanup_setting(directory: &str, stop_command: &str) -> Option<String> {
     ))
 }
 
-fn command(key: &str, script: &str, directory: &str) -> String {
-    let script = format!("{ENTER}\n    {script}").replace('$', "$$").replace('\n', " \\\n");
-    let directory = directory.replace('\\', r"\\");
-    format!("{key}=-+/bin/sh -c '{script}' \\\n    {RECORDER} {directory} {ENDS} %n {NOTE}")
-}
-
 /// The record of a unit that is at rest.
 pub(super) struct EndRecord<'a> {
     pub(super) notes: &'a RuntimeDir,
@@ -85,12 +77,6 @@ impl EndRecord<'_> {
     pub(super) fn has_failed_start(&self) -> bool {
         let invocation = &self.unit.invocation;
         self.notes.path().is_some_and(|notes| notes.join(ENDS).join(invocation).is_file())
-    }
-
-    /// Returns true if the last run has reached the command of [`stop_setting`].
-    pub(super) fn has_run_stop(&self) -> bool {
-        let text = self.path("stopped").and_then(|path| fs::read_to_string(path).ok());
-        text.is_some_and(|text| text.strip_suffix('\n') == Some(self.unit.invocation.as_str()))
     }
 
     /// Returns a list of commands of the last run, or `None` if systemd does not respond.

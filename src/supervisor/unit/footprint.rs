@@ -198,7 +198,6 @@ impl Footprint {
 
         let record = EndRecord { notes: &self.notes, unit };
         run.stop = record.commands("ExecStop").await.ok_or(SILENCE)?;
-        run.has_run_stop = record.has_run_stop();
         run.has_failed_start = record.has_failed_start();
         run.was_interrupted = record.was_interrupted();
 
@@ -208,6 +207,12 @@ impl Footprint {
             run.stop_post = record.commands("ExecStopPost").await.ok_or(SILENCE)?;
         }
         Ok(self.rule.judge(unit, &run))
+    }
+
+    /// Returns true if the end of its processes is all that the stop of a running unit needs.
+    pub(super) fn trusts_kernel(&self, unit: &UnitState) -> bool {
+        let has_forked = self.resources.borrow().forked.contains(&unit.id);
+        self.rule == StopRule::WithoutProcess && (has_forked || unit.has_main_process())
     }
 
     pub(super) fn failed_stop(&self) -> Option<String> {

@@ -338,7 +338,10 @@ impl UnitGroup {
                 continue;
             };
             if self.stop_rule() != StopRule::Never {
-                self.unfinished.learn(&units).await;
+                let runs = self.footprint().or_else(|| self.strays.footprint());
+                let is_daemon =
+                    |it: &UnitState| runs.as_ref().is_some_and(|runs| runs.trusts_kernel(it));
+                self.unfinished.learn(&units, is_daemon).await;
             }
             let leftovers = match self.footprint() {
                 Some(footprint) => footprint.sweep(&units, &mut sweeps).await,

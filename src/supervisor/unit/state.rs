@@ -69,6 +69,7 @@ pub struct UnitState {
     remains_after_exit: bool,
     pub(super) is_oneshot: bool,
     is_forking: bool,
+    has_main_pid: bool,
     /// True if the start ends when the main process says that it is ready.
     reports_readiness: bool,
     pub(super) result: String,
@@ -145,7 +146,10 @@ impl UnitState {
                     }
                     "Result" => value.clone_into(&mut state.result),
                     "NRestarts" => state.restarts = value.parse().unwrap_or_default(),
-                    "MainPID" | "ControlPID" => state.is_own |= value == own,
+                    "MainPID" | "ControlPID" => {
+                        state.is_own |= value == own;
+                        state.has_main_pid |= name == "MainPID" && value != "0";
+                    }
                     "BoundBy" | "ConsistsOf" | "RequiredBy" | "RequisiteOf" => {
                         state.followers.extend(names(value));
                     }
@@ -205,6 +209,11 @@ impl UnitState {
     /// Returns true while the processes that the start of a forking service has left are running.
     pub(super) fn runs_forked_daemon(&self) -> bool {
         self.is_forking && self.sub_state == "running"
+    }
+
+    /// The main process of a oneshot service is only its start command.
+    pub(super) fn has_main_process(&self) -> bool {
+        self.has_main_pid && !self.is_oneshot
     }
 
     /// Returns true if a main process was doing the work of the unit until it crashed or was

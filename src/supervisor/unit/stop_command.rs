@@ -15,9 +15,8 @@ const DAY_SECONDS: u64 = 86_400;
 /// They fail whenever their daemon hangs, which is just when it must fail over.
 const SIGNAL_SENDERS: [&str; 6] =
     ["apachectl", "kill", "nginx", "pg_ctl", "pg_ctlcluster", "start-stop-daemon"];
-/// The `$0` of the generated commands (`end_record.rs`).
-pub(super) const RECORDER: &str = "quorumd-end-record";
-/// The `$0` of the generated copies of `ExecStop=`, which run after a failed start.
+/// The `$0` of the generated copies of `ExecStop=`, which run after a failed start
+/// (`end_record.rs`).
 pub(super) const CLEANUP: &str = "quorumd-failed-start";
 
 /// The exit statuses by which programs report SIGINT, SIGKILL and SIGTERM.
@@ -46,7 +45,6 @@ pub struct LastRun {
     pub start: String,
     pub stop_post: String,
     /// What the unit has recorded (`end_record.rs`).
-    pub has_run_stop: bool,
     pub has_failed_start: bool,
     pub was_interrupted: bool,
 }
@@ -85,19 +83,28 @@ impl StopRule {
             return None;
         }
 
-        // A host that cannot start the work must not keep it from the others. But with a fence, a
-        // start that got as far as importing a pool counts as undone only with evidence.
-        let is_excused = self == Self::WithoutProcess || was_cleaned_up(unit, run);
-        if run.has_failed_start && !run.was_interrupted && is_excused {
+        if !run.was_interrupted && self.excuses_start(unit, run) {
             return None;
         }
 
         let failure = failure(unit, &run.stop).filter(|_| run.was_stopped(unit));
-        let may_be_skipped = may_be_skipped(&run.stop) && !run.has_run_stop;
-        if failure.is_some() || !unit.needs_no_process() || !may_be_skipped {
+        if failure.is_some() || !unit.needs_no_process() || !may_be_skipped(&run.stop) {
             return failure;
         }
         omission(unit, (!run.was_interrupted).then_some(&run.start))
+    }
+
+    /// A host that cannot start the work must not keep it from the others. But with a fence, a
+    /// start that got as far as importing a pool counts as undone only with evidence.
+    fn excuses_start(self, unit: &UnitState, run: &LastRun) -> bool {
+        if self == Self::Always {
+            return run.has_failed_start && was_cleaned_up(unit, run);
+        }
+
+        // A unit whose file the generator has not seen records nothing.
+        let was_never_active = unit.stopped_at <= run.earlier_stop;
+        run.has_failed_start
+            || (was_never_active && matches!(unit.result.as_str(), "exit-code" | "timeout"))
     }
 }
 
@@ -118,9 +125,9 @@ pub(super) fn is_needed(shown: &str) -> bool {
     programs(shown).any(|program| !SIGNAL_SENDERS.contains(&program))
 }
 
-/// Returns the file name of each command that is the unit's own.
+/// Returns the file name of each command.
 fn programs(shown: &str) -> impl Iterator<Item = &str> {
-    let commands = shown.split("{ path=").skip(1).filter(|command| !command.contains(RECORDER));
+    let commands = shown.split("{ path=").skip(1);
     commands.filter_map(|command| command.split(" ; ").next()?.rsplit('/').next())
 }
 
@@ -257,7 +264,6 @@ mod tests {
         let hung = "{ path=/usr/bin/pg_ctlcluster ; ignore_errors=no ; start_time=[n/a] ; \
                     stop_time=[n/a] ; pid=7 ; code=killed ; status=15/TERM }";
         assert_eq!(failure(&unit, hung), None);
-        assert!(!is_needed(&format!("{hung}\n{{ path=/bin/sh ; argv[]=sh {RECORDER} ; pid=0 }}")));
         assert!(failure(&unit, &format!("{hung}\n{{ path=umount ; pid=0 }}")).is_some());
     }
 
@@ -367,13 +373,19 @@ mod tests {
             let run = LastRun {
                 stop: NOT_RUN.to_owned(),
                 start: command("zpool", first_start),
-                stop_post: command(RECORDER, 0) + &command(CLEANUP, cleanup),
+                stop_post: command("sh", 0) + &command(CLEANUP, cleanup),
                 has_failed_start: true,
                 was_interrupted,
                 ..LastRun::default()
             };
             assert_eq!(stays(&format!("Type=oneshot\nResult={result}"), &run), wanted, "{run:?}");
         }
+    }
+
+    #[test]
+    fn without_a_fence_a_start_that_times_out_needs_no_record() {
+        let run = LastRun { stop: NOT_RUN.to_owned(), ..LastRun::default() };
+        assert_eq!(stays("Type=forking\nResult=timeout", &run), [false, false, true]);
     }
 
     #[test]

@@ -29,10 +29,11 @@ pub(super) struct Unfinished(RefCell<BTreeMap<String, StopCommand>>);
 
 impl Unfinished {
     /// Reads the `ExecStop=` of each unfinished unit, because SIGKILL may be due before its turn.
-    pub(super) async fn learn(&self, units: &[UnitState]) {
+    /// A unit that `is_daemon` is never awaited, because its reload may hang with its process.
+    pub(super) async fn learn(&self, units: &[UnitState], is_daemon: impl Fn(&UnitState) -> bool) {
         for unit in units.iter().filter(|unit| is_unfinished(unit) && self.get(unit).is_none()) {
             if let Some(shown) = systemctl::commands(&unit.id, "ExecStop").await {
-                let is_needed = stop_command::is_needed(&shown);
+                let is_needed = stop_command::is_needed(&shown) && !is_daemon(unit);
                 self.set(unit, if is_needed { StopCommand::Needed } else { StopCommand::Unneeded });
             }
         }

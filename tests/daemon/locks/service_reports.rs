@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::services::Site;
 use crate::support::harness::{signal, wait_until};
-use crate::support::http::put;
+use crate::support::http::{get, post, put};
 
 #[track_caller]
 fn until_doctor_notes(site: &Site, text: &str) {
@@ -67,6 +67,39 @@ fn a_supervisor_that_has_crashed_does_not_begin_a_new_rollout() {
     assert!(!is_written("[a]", 2));
     assert!(is_written("[b]", 2));
     send(json!({"state": "standby", "since_ms": 1, "fiel": {}})).expect(400);
+}
+
+/// Such an entry is that of a supervisor of 0.7.0, which a newer one may adopt after a maintenance.
+#[test]
+fn a_leader_that_claims_nothing_has_the_addresses_of_its_report() {
+    let site = Site::start();
+    let socket = site.cluster.socket(0);
+    let lease = post(socket, "/v1/leases", r#"{"ttl":"1h"}"#).json();
+    let campaign = json!({"lease": lease["lease"], "value": "host", "wait": "0s"});
+    post(socket, "/v1/elections/service/web", &campaign.to_string()).expect(200);
+
+    let ips = "[10.0.0.8, 10.0.0.9]";
+    let found = json!([{"address": "10.0.0.9", "service": "web", "node": "n1"}]);
+    for (settings, own, other) in [
+        (json!({"addresses": ips}), "", "dmz"),
+        (json!({"addresses": ips, "segment": "none"}), "", "none"),
+        (json!({"addresses": ips, "segment": "\"dmz\""}), "dmz", ""),
+    ] {
+        let mut file = json!({"settings": settings, "since_ms": 1, "has_work": true});
+        if settings.get("segment").is_some() {
+            file["address"] = json!("10.0.0.8/32 dev eth0");
+        }
+        let report = json!({"state": "running", "since_ms": 1, "file": file});
+        put(socket, "/v1/reports/service/web", &report.to_string()).expect(200);
+
+        let holders = |name: &str, segment: &str| {
+            let path = format!("/v1/addresses/service/{name}?ips=10.0.0.9&segment={segment}");
+            get(socket, &path).expect(200).json()["holders"].take()
+        };
+        assert_eq!(holders("www", own), found);
+        assert_eq!([holders("www", other), holders("web", own)], [json!([]), json!([])]);
+    }
+    get(socket, "/v1/addresses/service/www?ips=db").expect(400);
 }
 
 #[test]

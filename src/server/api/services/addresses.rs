@@ -75,8 +75,9 @@ fn claim_of(
         return Some(claim);
     }
 
-    // A supervisor of 0.7.0 has the IPs only among the settings of its report.
-    let file = report_of(machine, node?, id)?.file.filter(|file| file.address.is_none())?;
+    // A supervisor of 0.7.0 claims nothing, and its entry may be adopted after a maintenance.
+    let file = report_of(machine, node?, id)?.file?;
     let ips = file.listed_ips()?.split(", ").filter_map(|ip| ip.parse().ok()).collect();
-    Some(AddressClaim { ips, segment: String::new() })
+    let segment = file.settings.get("segment").and_then(|it| it.split('"').nth(1));
+    Some(AddressClaim { ips, segment: segment.unwrap_or_default().to_owned() })
 }

@@ -248,16 +248,16 @@ fn outage(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<String> {
 
 /// Returns what endangers a service that has no outage.
 fn risk(view: &ServiceView, entry: &Entry, hosts: &Hosts) -> Option<ServiceProblem> {
+    let conflict = view.hosts.iter().find_map(|host| entry.report(host)?.conflict.clone());
+    if let Some(conflict) = conflict {
+        return problem(Code::AddressConflict, conflict);
+    }
+
     for CandidateView { host, .. } in &view.candidates {
         if let Some(obstacle) = entry.report(host).and_then(unfenced_failed_stop) {
             let text = format!("it may still run on {host}, which has lost its lease: {obstacle}");
             return problem(Code::Failed, text);
         }
-    }
-
-    let conflict = view.hosts.iter().find_map(|host| entry.report(host)?.conflict.clone());
-    if let Some(conflict) = conflict {
-        return problem(Code::AddressConflict, conflict);
     }
 
     let behind = view.hosts.iter().find_map(|host| hosts.behind.get_key_value(host));
