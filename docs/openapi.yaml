@@ -1266,6 +1266,45 @@ paths:
               schema: {$ref: "#/components/schemas/ReportAnswer"}
         default: {$ref: "#/components/responses/Problem"}
 
+  /v1/addresses/{service}:
+    parameters:
+      - name: service
+        in: path
+        required: true
+        description: The service that wants the IPs. The caller must be allowed to campaign for it.
+        schema: {type: string, pattern: "^service/.+"}
+        example: service/db
+    get:
+      operationId: listAddressHolders
+      tags: [services]
+      summary: List the other services that have one of these virtual IPs
+      description: Supervisors send this before they add a virtual IP.
+      x-access: rules
+      parameters:
+        - name: ips
+          in: query
+          required: true
+          description: The IPs, separated by commas.
+          schema: {type: string}
+          example: 10.0.0.100,fd00::100
+        - name: segment
+          in: query
+          description: Only services with this `segment` count. By default, those without one do.
+          schema: {type: string}
+        - {$ref: "#/components/parameters/consistency"}
+        - {$ref: "#/components/parameters/min_revision"}
+        - {$ref: "#/components/parameters/timeout"}
+      responses:
+        "200":
+          description: The list, which is empty if the IPs are free.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/AddressesAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
   /v1/management/{service}:
     parameters:
       - name: service
@@ -2414,6 +2453,20 @@ components:
         ttl: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"Time to live of the new lease, from `1s` to `24h`. Default: `10s`."}
         wait: {"anyOf":[{"$ref":"#/components/schemas/DurationText"},{"type":"null"}],"description":"The longest time to wait for the lock; `0s` does not wait. Default: no limit."}
       type: "object"
+    AddressHolder:
+      description: "A service whose leader has a virtual IP, or may be about to add it."
+      properties:
+        address: {"description":"The lowest of the requested IPs that the service has.","type":"string"}
+        node: {"description":"The host of its leader. Null if that is unknown.","type":["string","null"]}
+        service: {"description":"The name of the service.","type":"string"}
+      required: ["address","service","node"]
+      type: "object"
+    AddressesAnswer:
+      description: "The other services that have one of the requested virtual IPs."
+      properties:
+        holders: {"description":"One entry for each service, ordered by name.","items":{"$ref":"#/components/schemas/AddressHolder"},"type":"array"}
+      required: ["holders"]
+      type: "object"
     AgentKeyView:
       description: "The key of an agent token."
       properties:
@@ -3337,7 +3390,6 @@ components:
         joined_ms: {"description":"Only with `joined=true`, for an entry without `since_ms`: when it has joined the queue, in milliseconds since 1970. Absent if that is no longer known.","format":"int64","type":"integer"}
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the queue entry belongs to. The entry ends with the lease."}
         mode: {"$ref":"#/components/schemas/Mode","description":"The mode in which a lock is held. Absent in other queues."}
-        no_command: {"description":"True for `quorumctl lock` or `quorumctl elect` without a command. Absent otherwise, and in the messages of a stream.","type":"boolean"}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
         since_ms: {"description":"When the caller became the holder, in milliseconds since 1970. Absent for waiters, for shared locks, and in barriers.","format":"int64","type":"integer"}
@@ -3604,7 +3656,7 @@ components:
         - `down`: A service works on no host, and is not paused.
         - `no_standby`: A service has several candidates, but none of them could take it over.
         - `address_conflict`: Another machine answers for a virtual IP of a service.
-        - `failed`: A job has failed, a file cannot be rendered, the rollout of a service file is incomplete, the host of a service receives no changes, or a service has been unmanaged for a day.
+        - `failed`: A job has failed, a file cannot be rendered, the rollout of a service file is incomplete, the host of a service receives no changes, a former host has failed to stop it, or a service has been unmanaged for a day.
         - `interrupted`: A job was interrupted.
         - `overdue`: A job is overdue.
       enum: ["down","no_standby","address_conflict","failed","interrupted","overdue"]

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::names::{instance, is_template, stem, template, with_instance};
+use super::names::{instance, is_template, stem, template, unit_type, with_instance};
 use super::settings::Settings;
 
 /// The content of all unit directories, by the path below the directory. Of several entries with
@@ -16,6 +16,44 @@ pub(super) struct UnitFiles {
     pub(super) texts: BTreeMap<String, String>,
     /// Symbolic links, each with the file name of its target.
     pub(super) links: BTreeMap<String, String>,
+}
+
+impl UnitFiles {
+    /// Returns the settings of one unit, with those of its template and of the drop-ins whose file
+    /// names are `wanted`.
+    pub(super) fn settings_of(&self, unit: &str, wanted: impl Fn(&str) -> bool) -> Settings {
+        // `service.d` and `a-.service.d` apply to `a-b.service` too.
+        let kind = unit_type(unit);
+        let mut names = vec![kind.to_owned()];
+        names.extend(unit.match_indices('-').map(|(at, _)| format!("{}.{kind}", &unit[..=at])));
+        names.extend(template(unit));
+        names.push(unit.to_owned());
+
+        // An alias stands for a unit, and so does each link to that unit.
+        let main =
+            self.links.get(unit).filter(|it| is_alias(unit, it)).map_or(unit, String::as_str);
+        let aliases = self.links.iter().filter(|(path, it)| *it == main && is_alias(path, it));
+        names.extend(aliases.map(|(alias, _)| alias.clone()).chain([main.to_owned()]));
+
+        // Of two files for the same purpose, that of the later name counts.
+        let mut file = "";
+        let mut drop_ins = BTreeMap::new();
+        for name in &names {
+            file = self.texts.get(name).map_or(file, String::as_str);
+            let directory = format!("{name}.d/");
+            let later = self.texts.range(directory.clone()..);
+            drop_ins.extend(
+                later.map_while(|(path, text)| {
+                    Some((path.strip_prefix(&directory)?, text.as_str()))
+                }),
+            );
+        }
+
+        drop_ins.retain(|name, _| wanted(name));
+        let mut settings = Settings::default();
+        [file].into_iter().chain(drop_ins.into_values()).for_each(|text| settings.read(text));
+        settings
+    }
 }
 
 /// The units of a host.

@@ -68,6 +68,8 @@ pub struct UnitState {
     pub(super) can_reload: bool,
     remains_after_exit: bool,
     pub(super) is_oneshot: bool,
+    is_forking: bool,
+    has_main_pid: bool,
     /// True if the start ends when the main process says that it is ready.
     reports_readiness: bool,
     pub(super) result: String,
@@ -139,11 +141,15 @@ impl UnitState {
                     "RemainAfterExit" => state.remains_after_exit = value == "yes",
                     "Type" => {
                         state.is_oneshot = value == "oneshot";
+                        state.is_forking = value == "forking";
                         state.reports_readiness = value == "dbus" || value.starts_with("notify");
                     }
                     "Result" => value.clone_into(&mut state.result),
                     "NRestarts" => state.restarts = value.parse().unwrap_or_default(),
-                    "MainPID" | "ControlPID" => state.is_own |= value == own,
+                    "MainPID" | "ControlPID" => {
+                        state.is_own |= value == own;
+                        state.has_main_pid |= name == "MainPID" && value != "0";
+                    }
                     "BoundBy" | "ConsistsOf" | "RequiredBy" | "RequisiteOf" => {
                         state.followers.extend(names(value));
                     }
@@ -198,6 +204,23 @@ impl UnitState {
     /// Returns true for a service that is active without any process, as for a pool or container.
     pub(super) fn needs_no_process(&self) -> bool {
         self.remains_after_exit && !self.reports_readiness
+    }
+
+    /// Returns true while the processes that the start of a forking service has left are running.
+    pub(super) fn runs_forked_daemon(&self) -> bool {
+        self.is_forking && self.sub_state == "running"
+    }
+
+    /// The main process of a oneshot service is only its start command.
+    pub(super) fn has_main_process(&self) -> bool {
+        self.has_main_pid && !self.is_oneshot
+    }
+
+    /// Returns true if a main process was doing the work of the unit until it crashed or was
+    /// stopped. One that has exited with success has only started the work.
+    pub(super) fn had_main_process(&self) -> bool {
+        let has_outlasted_stop = (1..self.main_ended_at).contains(&self.stopped_at);
+        !self.is_oneshot && (has_outlasted_stop || self.has_crashed())
     }
 
     pub(super) fn is_starting(&self) -> bool {

@@ -1,7 +1,8 @@
 //! Delays the stop of a pool or container until its unit has finished a start or reload.
 //!
 //! systemd would end the current command and skip `ExecStop=`, which only an operator or a reset
-//! can make up for. If the lease ends during the wait, the fence resets the host.
+//! can make up for. If the lease ends during the wait, a fence resets the host. Without one, the
+//! command is killed.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -28,10 +29,11 @@ pub(super) struct Unfinished(RefCell<BTreeMap<String, StopCommand>>);
 
 impl Unfinished {
     /// Reads the `ExecStop=` of each unfinished unit, because SIGKILL may be due before its turn.
-    pub(super) async fn learn(&self, units: &[UnitState]) {
+    /// A unit that `is_daemon` is never awaited, because its reload may hang with its process.
+    pub(super) async fn learn(&self, units: &[UnitState], is_daemon: impl Fn(&UnitState) -> bool) {
         for unit in units.iter().filter(|unit| is_unfinished(unit) && self.get(unit).is_none()) {
             if let Some(shown) = systemctl::commands(&unit.id, "ExecStop").await {
-                let is_needed = stop_command::is_needed(&shown);
+                let is_needed = stop_command::is_needed(&shown) && !is_daemon(unit);
                 self.set(unit, if is_needed { StopCommand::Needed } else { StopCommand::Unneeded });
             }
         }
