@@ -602,7 +602,11 @@ paths:
       operationId: renewLease
       tags: [leases]
       summary: Renew a lease
-      description: 'Only leases with `"bind": "none"` need keepalives. Any node accepts them.'
+      description: |-
+        Only leases with `"bind": "none"` need keepalives. Any node accepts them.
+
+        A keepalive extends a timed lock that is held. The lease of a step, or of a request that
+        waits for a timed lock, gets 409.
       x-access: rules
       parameters:
         - {$ref: "#/components/parameters/timeout"}
@@ -725,8 +729,11 @@ paths:
           header `Accept: application/x-ndjson` requests a stream instead.
         - Otherwise: a stream. The daemon releases the lock when the connection closes.
 
-        A stream has status 200 even while the caller waits, and does not end while it holds, even
-        with `Accept: application/json`. So a generated client must send `for`, `lease` or `bind`.
+        Status 200 means that the caller holds the lock, unless it passes `detach` or names a stream
+        in `Accept`. Such a stream begins at once, and also reports the wait.
+
+        A stream does not end while the caller holds, even with `Accept: application/json`. So a
+        generated client must send `for`, `lease` or `bind`.
 
         With `Accept: text/event-stream`, the stream consists of Server-Sent Events.
       x-access: rules
@@ -754,7 +761,7 @@ paths:
             schema: {$ref: "#/components/schemas/AcquireRequest"}
       responses:
         "200":
-          description: The caller holds the lock, or a stream that reports when.
+          description: The caller holds the lock, or has requested a stream that reports when.
           headers:
             Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
             Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
@@ -899,8 +906,11 @@ paths:
           header `Accept: application/x-ndjson` requests a stream instead.
         - Otherwise: a stream. The daemon ends the candidacy when the connection closes.
 
-        A stream has status 200 even while the caller waits, and does not end while it leads, even
-        with `Accept: application/json`. So a generated client must send `lease` or `bind`.
+        Status 200 means that the caller leads, unless it passes `detach` or names a stream in
+        `Accept`. Such a stream begins at once, and also reports the wait.
+
+        A stream does not end while the caller leads, even with `Accept: application/json`. So a
+        generated client must send `lease` or `bind`.
 
         With `Accept: text/event-stream`, the stream consists of Server-Sent Events.
       x-access: rules
@@ -914,7 +924,7 @@ paths:
             schema: {$ref: "#/components/schemas/CampaignRequest"}
       responses:
         "200":
-          description: The caller leads, or a stream that reports when.
+          description: The caller leads, or has requested a stream that reports when.
           headers:
             Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
             Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}

@@ -95,6 +95,8 @@ features! {
     /// A waiter from before a rise or a new epoch holds only with a new token, which the operation
     /// `Requeue` gives it.
     RequeuedWaiters = 9,
+    /// No further lock or key can join the lease of a candidate or a timed lock.
+    UnsharedLeases = 9,
 }
 
 impl Feature {

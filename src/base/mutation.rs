@@ -148,6 +148,8 @@ mutations! {
     FoundingRepeatsNumbers,
     /// A leader that cannot write stays, unless another voter is entirely fit to lead.
     FullLeaderStays,
+    /// Further locks and keys can join the lease of a step or a timed lock.
+    GrantSharesItsLease,
     /// A guard takes over only from a supervisor that has ended, not from one that hangs.
     GuardIgnoresDeadline,
     /// A heartbeat sends the leader's whole commit index to a follower that may hold other entries
@@ -297,6 +299,8 @@ mutations! {
     SaveLosesRow,
     /// A state is saved up to an entry that is not durable yet, if it has replaced a durable one.
     SaveTrustsReplacedEntry,
+    /// A sidecar ends or shortens the lease of a candidate although it has a further lock or key.
+    SharedLeaseEndsEarly,
     /// A shared queue entry acquires the lock together with other shared queue entries, although an
     /// exclusive one is ahead of it.
     SharedOvertakes,

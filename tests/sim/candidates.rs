@@ -11,6 +11,7 @@ use quorumd_engine::state::Candidacy;
 use crate::agent_locks::AgentLocks;
 use crate::agents::Agents;
 use crate::cluster::{Cluster, SimEvent};
+use crate::further_locks::{DuringStep, FurtherLocks};
 use crate::inherited::{owner, process_name};
 use crate::invariants::grants_end::{Grant, GrantsEnd};
 use crate::invariants::steps_exclusive::keeps_entry_for;
@@ -36,6 +37,7 @@ pub struct Candidates {
     pub timed: TimedCallers,
     pub agents: Agents,
     pub agent_locks: AgentLocks,
+    pub further: FurtherLocks,
     /// The true time at which each process has exited.
     pub exits: BTreeMap<String, u64>,
     pub grants: GrantsEnd,
@@ -287,6 +289,15 @@ impl Cluster {
         let gone_by = self.now + keeps_entry_for(request.step.step);
         let worker = request.step.worker;
         self.candidates.grants.granted(lease, Grant { worker, until, gone_by });
+
+        let during = DuringStep { program: request.program, ends: until };
+        if self.maybe_share_lease(
+            self.candidates.programs[request.program].host,
+            lease,
+            Some(during),
+        ) {
+            return;
+        }
 
         let rest_of_step = until.saturating_sub(self.now);
         if rest_of_step > SECOND && self.faults.may_crash() && self.rng.chance(1, 6) {

@@ -17,6 +17,7 @@ use crate::clocks::Clock;
 use crate::disks::StateWork;
 use crate::event_queue::EventQueue;
 use crate::faults::Faults;
+use crate::further_locks::FurtherHolder;
 use crate::invariants::claim_kept;
 use crate::network::{Behaviour, Network};
 use crate::node::Node;
@@ -47,6 +48,8 @@ pub enum SimEvent {
     Dial { from: usize, to: usize, boot: u64 },
     /// The next fault begins.
     Fault,
+    /// The holder of a further lock under the lease of a grant sends its next keepalive.
+    FurtherLock(FurtherHolder),
     /// A fault of a node's disk ends.
     DiskHeals(usize),
     /// A daemon decides whether its candidates must hand over.
@@ -336,6 +339,7 @@ impl Cluster {
                 self.with_rng(rng, Self::next_fault);
             }
             SimEvent::CandidateExited(host) => _ = self.submit_handovers(host),
+            SimEvent::FurtherLock(holder) => self.renew_further_lock(holder),
             SimEvent::TimedReleases => self.release_timed_locks(),
             SimEvent::TimedCaller(caller) => self.timed_step(caller),
             SimEvent::HandOver(host) => self.hand_over(host),

@@ -115,7 +115,10 @@ impl Cluster {
                 self.oracle.numbers.granted(read(&process.view).machine.epoch(), token);
                 self.oracle.granted(token);
                 match request.agent {
-                    Some(_) => self.agent_granted(host, &request, &lease, token),
+                    Some(_) => {
+                        self.agent_granted(host, &request, &lease, token);
+                        self.maybe_share_lease(host, lease.id, None);
+                    }
                     None => self.step_granted(&request, lease.id, token),
                 }
             }

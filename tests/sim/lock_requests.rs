@@ -45,7 +45,8 @@ impl Cluster {
         let deadline = self.rng.chance(1, 4).then(|| host.clock.instant(self.now) + wait);
         let is_stream = session.bind == Bind::Connection;
         let reporting = if is_stream { Reporting::Stream } else { Reporting::Once };
-        let waiter = Waiter { queue, lease: session.lease, token, deadline, reporting };
+        let (lease, mode) = (session.lease, session.lock.mode);
+        let waiter = Waiter { queue, lease, mode, token, deadline, reporting };
         session.request = Some(LockRequest { node, waiter, guarded });
 
         drop(view);

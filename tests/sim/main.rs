@@ -26,6 +26,7 @@ mod failover;
 mod faults;
 mod fences;
 mod flood;
+mod further_locks;
 mod inherited;
 mod invariants;
 mod lead_requests;
@@ -185,6 +186,8 @@ fn candidates_reach_their_cases() {
         ("step leaders", 12),
         ("lead requests failed", 10),
         ("candidates left", 10),
+        ("further locks refused", 5),
+        ("leases shared", 1),
         ("handovers", 10),
         ("handovers delayed", 10),
         ("leaders exited", 1),

@@ -275,7 +275,9 @@ impl Cluster {
         {
             self.candidates.grants.granted_to(key, token);
         }
+        let host = open.host;
         self.finish_timed(caller, open);
+        self.maybe_share_lease(host, lease, None);
     }
 
     fn give_up_timed(&mut self, caller: usize) {

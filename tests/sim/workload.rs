@@ -410,6 +410,9 @@ impl Cluster {
         if self.candidates.timed.awaits(ticket) {
             return self.continue_timed(ticket, result);
         }
+        if self.candidates.further.awaits(ticket) {
+            return self.continue_further(ticket, result);
+        }
         if self.candidates.submitted.contains_key(&ticket) {
             return self.continue_lead(ticket, result);
         }
@@ -517,6 +520,7 @@ impl Cluster {
         self.end_sessions(node, with_host);
         self.fail_lead_requests(node);
         self.fail_timed_requests(node);
+        self.fail_further_requests(node);
         if with_host {
             self.candidates.host_rebooted(node);
             self.end_supervised_work(node);

@@ -289,6 +289,8 @@ pub enum Operation {
         queue: QueueName,
         /// The lease of the queue entry.
         lease: LeaseId,
+        /// The mode of the queue entry. The lease may have entered again, in the other mode.
+        mode: Mode,
     },
     /// Add the next keys of a backup to a restore that has begun.
     RestoreKeys {

@@ -259,10 +259,6 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         Some(key) => hash.tag(1).word(u64::from(key.uid)).bytes(&key.name),
         None => hash,
     };
-    let hash = match lease.requeued_as {
-        Some(token) => hash.tag(7).word(token.get()),
-        None => hash,
-    };
     let hash = match lease.last_claim {
         Some(claim) => hash
             .tag(2)

@@ -127,7 +127,7 @@ impl Leases {
         later.take_while(move |(of, ..)| *of == node).map(|(.., lease)| &self.map[lease])
     }
 
-    /// Refuses to attach a key to a lease that does not exist, or that has too many keys.
+    /// Refuses to attach a key to a lease that does not exist, belongs to a grant, or is full.
     pub(super) fn check_attach(
         &self,
         key: &[u8],
@@ -136,6 +136,7 @@ impl Leases {
     ) -> Result<(), Refusal> {
         let Some(id) = lease else { return Ok(()) };
         let lease = self.find(id).ok_or(Refusal::LeaseNotFound { lease: id })?;
+        lease.check_joinable(key, format)?;
         let max = if Feature::EtcdLimits.is_in(format) {
             limits::LEASE_KEYS_MAX
         } else {
@@ -620,7 +621,6 @@ fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
         generation: 1,
         owned_by_place: false,
         is_timed: false,
-        requeued_as: None,
         idempotency: None,
         last_claim: None,
         owner: None,

@@ -284,7 +284,9 @@ impl StateMachine {
             }
             Operation::RaiseFormat { term, format } => self.raise_format(*term, *format),
             Operation::Release { queue, token, .. } => self.release(queue, *token, effects),
-            Operation::Requeue { queue, lease } => self.requeue(request, queue, *lease, effects),
+            Operation::Requeue { queue, lease, mode } => {
+                self.requeue(request, queue, *lease, *mode, effects)
+            }
             Operation::RestoreKeys { id, records } => self.restore_keys(*id, records, effects),
             Operation::RevokeIdle { leases, by } => self.revoke_idle(leases, *by, effects),
             Operation::RevokeLeases { leases, by } => self.revoke(request, leases, *by, effects),

@@ -131,6 +131,8 @@ pub enum Refusal {
         /// The lease that the request named.
         lease: LeaseId,
     },
+    /// The lease belongs to a step or a timed lock alone. Format 9.
+    LeaseOfGrant,
     /// The lease belongs to an unmanaged service. Format 4.
     LeasePinned,
     /// The request does not wait, and no slot is free or the barrier is not complete.

@@ -60,8 +60,6 @@ pub struct Lease {
     pub last_claim: Option<LastClaim>,
     /// What is true of all grants to a candidate, or of a timed lock. Format 7.
     pub owner: Option<Box<Owner>>,
-    /// The new token of a candidate that was requeued while its lease had other locks. Format 9.
-    pub requeued_as: Option<Token>,
     /// Identifies the process of a `Bind::Process` lease to the host. Without it the lease ends
     /// with the boot of the node, as if it were bound to a connection. With `Bind::None`, it
     /// identifies a [candidate](Self::candidate).

@@ -210,7 +210,6 @@ pub(super) fn lease_row(lease: &Lease) -> Row {
         generation: lease.generation,
         owned_by_place: lease.owned_by_place,
         is_timed: lease.is_timed,
-        requeued_as: lease.requeued_as,
         idempotency: lease.idempotency.clone(),
         last_claim: lease.last_claim,
         owner: lease.owner.clone(),

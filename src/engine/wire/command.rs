@@ -168,7 +168,7 @@ one_of! {
         60 Jump { 1 start, 2 has_lost_writes },
         61 End { 1 queue, 2 token, 3 generation, 4 reason },
         70 Rise { 1 revision },
-        71 Requeue { 1 queue, 2 lease },
+        71 Requeue { 1 queue, 2 lease, 3 mode },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {

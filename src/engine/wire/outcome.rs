@@ -47,6 +47,7 @@ one_of! {
         14 LeasePinned {},
         15 QueueClosed {},
         16 Fenced {},
+        17 LeaseOfGrant {},
     }
 }
 

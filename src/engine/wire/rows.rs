@@ -230,7 +230,6 @@ message! {
         13 idempotency,
         14 last_claim,
         15 owner,
-        16 requeued_as,
         _ keys,
     }
     Meta {

@@ -428,7 +428,6 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
                 generation: number(rng),
                 owned_by_place: rng.chance(1, 2),
                 is_timed: false,
-                requeued_as: None,
                 idempotency: None,
                 last_claim: None,
                 owner: None,

@@ -444,22 +444,19 @@ fn jumps(line: &mut impl FnMut(&str, &[u8])) {
 }
 
 fn rises(line: &mut impl FnMut(&str, &[u8])) {
-    use crate::replica::tests::cluster::lease_record;
-    use crate::state::{Bind, Gap};
+    use crate::state::{Gap, Mode};
 
     let (revision, lease) = (Revision(9_000), quorumd_base::LeaseId(3));
     let queue = QueueName { kind: QueueKind::Lock, name: "l".into() };
-    for operation in [Operation::Rise { revision }, Operation::Requeue { queue, lease }] {
+    let requeue = Operation::Requeue { queue, lease, mode: Mode::Shared };
+    for operation in [Operation::Rise { revision }, requeue] {
         let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
         line("command-v1", &encode_command(&command));
     }
 
     let gap = Gap { from: Revision(9), to: revision, is_rise: true, ..Gap::default() };
     let late_holder = (RowKey::LateHolder(quorumd_base::Token(7)), Row::LateHolder);
-    let mut requeued = lease_record(3, Span::from_secs(9), Bind::None, None);
-    requeued.requeued_as = Some(quorumd_base::Token(9_001));
-    let requeued = (RowKey::Lease(requeued.id), Row::Lease(requeued));
-    for (key, row) in [(RowKey::Gap(revision), Row::Gap(gap)), late_holder, requeued] {
+    for (key, row) in [(RowKey::Gap(revision), Row::Gap(gap)), late_holder] {
         let key = encode_row_key(&key);
         line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
     }

@@ -13,6 +13,7 @@
 //! `UPDATE_GOLDENFILES=1 cargo test --test daemon etcd::` writes all responses again.
 
 mod gateway;
+mod grants;
 pub mod grpc;
 mod members;
 mod operators;

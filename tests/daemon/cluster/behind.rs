@@ -12,7 +12,7 @@ use crate::ctl::files;
 use crate::support::harness::{
     Cluster, Node, Port, Process, has, in_namespaces, quorumctl, wait_until,
 };
-use crate::support::http::{Stream, post};
+use crate::support::http::{STREAM, Stream, post};
 
 const REASON: &str = "the disk of this host is full";
 
@@ -179,7 +179,7 @@ fn a_user_under_access_rules_can_release_on_a_host_that_is_behind() {
     let lease = ask("POST /v1/leases", r#"{"ttl":"1h"}"#).1["lease"].take();
     assert_eq!(ask("POST /v1/locks/a", &json!({"lease": lease}).to_string()).0, 200);
     let lease = lease.as_str().unwrap();
-    let waiter = Stream::open(&other.socket, "POST /v1/locks/a", &[], b"");
+    let waiter = Stream::open(&other.socket, "POST /v1/locks/a", STREAM, b"");
 
     // The user has no right to this key, and the host never learns of it.
     use_up_the_spare_space(full, other);

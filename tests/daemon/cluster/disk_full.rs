@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::support::harness::{
     Cluster, Node, Options, Process, in_namespaces, quorumctl, test_directory, wait_until,
 };
-use crate::support::http::{Answer, Stream, ask, post};
+use crate::support::http::{Answer, STREAM, Stream, ask, post};
 
 /// A small file system. Dropping it unmounts it.
 pub struct SmallDisk(PathBuf);
@@ -255,7 +255,7 @@ fn callers_of_a_follower_that_falls_behind_block_no_lock() {
     let (cluster, disk) = with_a_full_follower();
     let (full, other) = (&cluster.nodes[0], &cluster.nodes[1]);
     let lock = |node: &Node, name: &str, state: &str| {
-        let stream = Stream::open(&node.socket, &format!("POST /v1/locks/{name}"), &[], b"");
+        let stream = Stream::open(&node.socket, &format!("POST /v1/locks/{name}"), STREAM, b"");
         stream.until("state", state);
         stream
     };

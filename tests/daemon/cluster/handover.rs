@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use crate::support::harness::{
     Cluster, Options, Process, quorumctl, test_directory, wait_for, wait_until,
 };
-use crate::support::http::{Stream, get, post, put, read_answer, request, send};
+use crate::support::http::{STREAM, Stream, get, post, put, read_answer, request, send};
 use crate::support::workload::Load;
 
 /// A writer that measures how long its writes take.
@@ -251,7 +251,8 @@ fn stopped_leader_leaves_no_waiter_in_the_way() {
     let other = cluster.socket(cluster.others(node)[0]).to_owned();
     let holder = Stream::open(&other, "POST /v1/locks/x", &[], br#"{"ttl": "1h"}"#);
     holder.until("state", "held");
-    let waiter = Stream::open(cluster.socket(node), "POST /v1/locks/x", &[], br#"{"ttl": "1h"}"#);
+    let waiter =
+        Stream::open(cluster.socket(node), "POST /v1/locks/x", STREAM, br#"{"ttl": "1h"}"#);
     waiter.until("state", "waiting");
     assert_eq!(cluster.nodes[node].stop().code(), Some(0));
     drop(holder);

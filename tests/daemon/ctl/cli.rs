@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::setup::join::messages::on_terminal;
 use crate::support::harness::{Cluster, Options, Process, quorumctl, signal, test_directory};
 use crate::support::harness::{ctl, has, wait_for, wait_until};
-use crate::support::http::{Stream, get, post, put};
+use crate::support::http::{STREAM, Stream, get, post, put};
 
 /// Runs a command until it ends. Returns its exit status, its output and its errors.
 pub fn run(command: &mut Command) -> (Option<i32>, String, String) {
@@ -190,7 +190,7 @@ fn check_command_stops_before_the_next_holder(leave: impl FnOnce(&mut Cluster, u
         Some(text.lines().map(|pid| pid.parse().unwrap()).collect())
     });
     assert_eq!(pids.len(), 2);
-    let waiter = Stream::open(cluster.socket(next), "POST /v1/locks/l", &[], b"{}");
+    let waiter = Stream::open(cluster.socket(next), "POST /v1/locks/l", STREAM, b"{}");
     waiter.until("state", "waiting");
     leave(&mut cluster, away);
     waiter.until("state", "held");
@@ -226,7 +226,7 @@ fn commands_keep_running_when_the_daemon_restarts() {
         let holder = Process::spawn(&mut command);
         let token: u64 =
             wait_until("the command runs", || fs::read_to_string(&file).ok()?.trim().parse().ok());
-        let waiter = Stream::open(cluster.socket(next), &format!("POST {path}"), &[], b"{}");
+        let waiter = Stream::open(cluster.socket(next), &format!("POST {path}"), STREAM, b"{}");
         waiter.until("state", "waiting");
         (holder, token, path, waiter)
     });
@@ -257,7 +257,7 @@ fn killed_quorumctl_releases_its_lock_at_once() {
     wait_until("the command holds the lock", || {
         get(cluster.socket(1), "/v1/locks/l").json()["holders"][0].is_object().then_some(())
     });
-    let waiter = Stream::open(cluster.socket(1), "POST /v1/locks/l", &[], b"{}");
+    let waiter = Stream::open(cluster.socket(1), "POST /v1/locks/l", STREAM, b"{}");
     waiter.until("state", "waiting");
     let killed = Instant::now();
     drop(holder);

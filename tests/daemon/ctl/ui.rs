@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::support::harness::{Cluster, Options, Process, has, program, quorumctl, test_directory};
 use crate::support::harness::{leave_to_root, wait_until};
-use crate::support::http::{Answer, ask, post, put, read_answer, request, send};
+use crate::support::http::{Answer, STREAM, ask, post, put, read_answer, request, send};
 
 /// A running `quorumctl ui`.
 pub struct Ui {
@@ -380,7 +380,7 @@ const HOSTILE: &str =
 /// Waits for a lock on a connection of its own. Returns the connection when the lock is requested.
 fn request_lock(cluster: &Cluster, node: usize, info: &str) -> BufReader<UnixStream> {
     let body = json!({"info": info}).to_string();
-    let bytes = request("POST /v1/locks/deploy", &[], body.as_bytes());
+    let bytes = request("POST /v1/locks/deploy", STREAM, body.as_bytes());
     BufReader::new(send(cluster.socket(node), &bytes).unwrap())
 }
 

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::ctl::cli::expect_success;
 use crate::support::harness::{Cluster, Options, Process, has, quorumctl, wait_for, wait_until};
-use crate::support::http::{Stream, get, post};
+use crate::support::http::{STREAM, Stream, get, post};
 
 const LOCK: &str = "POST /v1/locks/l";
 
@@ -24,7 +24,7 @@ fn isolated_holder_gets_lost_before_the_next_gets_held() {
         let body = br#"{"ttl":"2s"}"#;
         let holder = Stream::open(cluster.socket(away), LOCK, &[], body);
         let (_, held) = holder.until("state", "held");
-        let waiter = Stream::open(cluster.socket(next), LOCK, &[], body);
+        let waiter = Stream::open(cluster.socket(next), LOCK, STREAM, body);
         waiter.until("state", "waiting");
         network.isolate(away);
         let cut = Instant::now();
@@ -68,7 +68,7 @@ fn lock_is_released_when_its_holder_is_killed() {
             let view = get(cluster.socket(node), "/v1/locks/l").json();
             (view["holders"][0]["pid"] == holder.0.id()).then_some(view)
         });
-        let waiter = Stream::open(cluster.socket((node + 1) % 3), LOCK, &[], b"{}");
+        let waiter = Stream::open(cluster.socket((node + 1) % 3), LOCK, STREAM, b"{}");
         let (_, waiting) = waiter.until("state", "waiting");
         assert_eq!(waiting["holders"][0]["token"], view["holders"][0]["token"]);
         let killed = Instant::now();
@@ -88,7 +88,7 @@ fn lock_of_a_killed_node_is_kept_until_its_lease_expires() {
     let next = cluster.others(away)[0];
     let holder = Stream::open(cluster.socket(away), LOCK, &[], br#"{"ttl":"2s"}"#);
     let (granted_at, held) = holder.until("state", "held");
-    let waiter = Stream::open(cluster.socket(next), LOCK, &[], b"{}");
+    let waiter = Stream::open(cluster.socket(next), LOCK, STREAM, b"{}");
     waiter.until("state", "waiting");
     cluster.nodes[away].kill();
     let (at, _) = waiter.until("state", "held");
@@ -110,7 +110,7 @@ fn stopping_daemon_waits_until_holders_close_their_connections() {
         let next = cluster.others(away)[0];
         let holder = Stream::open(cluster.socket(away), LOCK, &[], br#"{"ttl":"20s"}"#);
         holder.until("state", "held");
-        let waiter = Stream::open(cluster.socket(next), LOCK, &[], b"{}");
+        let waiter = Stream::open(cluster.socket(next), LOCK, STREAM, b"{}");
         waiter.until("state", "waiting");
         cluster.nodes[away].signal(Signal::TERM);
         let (_, lost) = holder.until("state", "lost");
@@ -170,7 +170,7 @@ fn holder_that_keeps_its_connection_does_not_stop_commands_at_a_restart() {
     expect_success(cluster.socket(0), &["reload"]);
     let holder = Stream::open(cluster.socket(0), LOCK, &[], b"{}");
     let (held_at, held) = holder.until("state", "held");
-    let waiter = Stream::open(cluster.socket(1), LOCK, &[], b"{}");
+    let waiter = Stream::open(cluster.socket(1), LOCK, STREAM, b"{}");
     let mut command = quorumctl(cluster.socket(0));
     command.args(["lock", "command", "--", "cat"]).stdin(Stdio::piped());
     let mut command = Process::spawn(&mut command);

@@ -217,25 +217,6 @@ fn a_leader_gets_its_ttl_and_a_waiter_at_most_ten_seconds() {
 }
 
 #[test]
-fn a_first_step_does_not_shorten_a_lease_that_has_a_further_lock() {
-    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
-    for silent_waiters in 0..2 {
-        token(&cluster, 0, "for=1h&id=a");
-        for id in &["silent", "b"][1 - silent_waiters..] {
-            lead(&cluster, 0, &format!("for=1h&id={id}")).expect(409);
-        }
-        let waiter = &election(&cluster, 0)["candidates"][silent_waiters];
-        let body = json!({"lease": waiter["lease"]}).to_string();
-        http::post(cluster.socket(0), &format!("/v1/locks/l{silent_waiters}"), &body).expect(200);
-
-        leave(&cluster, 0, "id=a");
-        token(&cluster, 0, "for=5s&ttl=9s&id=b");
-        assert_eq!(ttl_ms(&cluster, waiter), 10_000);
-        leave(&cluster, 0, "id=b");
-    }
-}
-
-#[test]
 #[ignore = "slow"]
 fn a_pause_after_a_restart_waits_for_a_step_that_fills_its_lease() {
     let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });

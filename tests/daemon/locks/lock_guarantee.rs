@@ -14,13 +14,13 @@ use crate::support::harness::{
     Cluster, Node, Options, expect_ctl, has, in_namespaces, quorumctl, quorumd, repository,
     wait_for, wait_until,
 };
-use crate::support::http::{Stream, ask, post, request, send};
+use crate::support::http::{STREAM, Stream, ask, post, request, send};
 
 /// Opens the stream of a connection-bound lock, and waits for this state.
 fn lock(node: &Node, name: &str, ttl: &str, state: &str) -> (Stream, Value) {
     let body = json!({"ttl": ttl}).to_string();
     let stream =
-        Stream::open(&node.socket, &format!("POST /v1/locks/{name}"), &[], body.as_bytes());
+        Stream::open(&node.socket, &format!("POST /v1/locks/{name}"), STREAM, body.as_bytes());
     let (_, message) = stream.until("state", state);
     (stream, message)
 }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use crate::support::harness::{Cluster, Process, quorumctl, signal, test_directory, wait_until};
-use crate::support::http::Stream;
+use crate::support::http::{STREAM, Stream};
 use crate::support::machine;
 
 /// Runs `$1` processes. Every fiftieth has its own session, and the first ignores SIGTERM.
@@ -74,7 +74,7 @@ fn hand_over(
         "lock" => ("POST /v1/locks/x", "held"),
         _ => ("POST /v1/elections/x", "leader"),
     };
-    let next = Stream::open(cluster.socket(there), request, &[], b"{}");
+    let next = Stream::open(cluster.socket(there), request, STREAM, b"{}");
     next.until("state", "waiting");
     let alive = File::open(directory.path().join("alive")).unwrap();
     assert!(alive.try_lock().is_err(), "the command has ended before the fault: {}", details());

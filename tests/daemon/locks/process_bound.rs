@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::support::harness::{Cluster, Process, has, in_namespaces, program, signal};
 use crate::support::harness::{test_directory, wait_for, wait_until};
-use crate::support::http::{Answer, Stream, get, post, put, try_ask};
+use crate::support::http::{Answer, STREAM, Stream, get, post, put, try_ask};
 use crate::support::machine;
 
 const LOCK: &str = "POST /v1/locks/l";
@@ -34,7 +34,7 @@ fn holder_of(socket: &Path, name: &str) -> Option<u64> {
 
 /// Queues for the lock through a node. The stream reports when the lock is held.
 fn waiter(cluster: &Cluster, node: usize) -> Stream {
-    let waiter = Stream::open(cluster.socket(node), LOCK, &[], b"{}");
+    let waiter = Stream::open(cluster.socket(node), LOCK, STREAM, b"{}");
     waiter.until("state", "waiting");
     waiter
 }

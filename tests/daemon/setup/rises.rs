@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::join::hosts::Hosts;
 use crate::support::harness::{Node, wait_until};
-use crate::support::http::{Stream, ask, post, try_ask};
+use crate::support::http::{STREAM, Stream, ask, post, try_ask};
 
 fn token(node: &Node, target: &str) -> u64 {
     post(&node.socket, target, "").expect(200).json()["token"].as_u64().unwrap()
@@ -106,7 +106,7 @@ fn restart_and_roll_back(voters: usize, restarts: usize) {
     let open_watch = watch(&nodes[learner], first);
     let [open_holder, open_waiter] = ["held", "waiting"].map(|state| {
         let line = "POST /v1/locks/open";
-        let stream = Stream::open(&nodes[learner].socket, line, &[], br#"{"ttl":"1h"}"#);
+        let stream = Stream::open(&nodes[learner].socket, line, STREAM, br#"{"ttl":"1h"}"#);
         stream.until("state", state);
         stream
     });

@@ -15,6 +15,9 @@ use serde_json::Value;
 /// The time after which a test stops waiting for a response or for the next line of a stream.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The headers of a caller that wants to be told that it waits for a lock.
+pub const STREAM: &[(&str, &str)] = &[("Accept", "application/x-ndjson")];
+
 /// The response to a request.
 #[derive(Clone, Debug)]
 pub struct Answer {

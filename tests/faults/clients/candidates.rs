@@ -109,6 +109,7 @@ impl Client {
         let wait = if self.rng.chance(1, 2) { "&wait=3s" } else { "" };
         let token = self.request_step(election, id, millis, wait)?;
 
+        self.maybe_share_lease(&format!("/v1/elections/{election}"), token);
         sleep(Duration::from_millis(self.rng.below(millis)));
         Some(token)
     }

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::{Client, messages, runtime};
 use crate::history::{Event, MILLISECOND, SECOND, Time, now};
 use crate::machine::programs::{LOCKS, LONG_LOCKS};
-use crate::support::http::{Answer, Stream, request, send, try_ask};
+use crate::support::http::{Answer, STREAM, Stream, request, send, try_ask};
 
 /// The time that a holder waits in a queue. It is shorter than the timeout of a request.
 const WAIT: &str = "15s";
@@ -68,7 +68,7 @@ impl Client {
     }
 
     /// `held` is the message that grants the lock.
-    fn hold_by_http(&mut self, lock: &'static str, held: &Value, bind: &str) {
+    pub(super) fn hold_by_http(&mut self, lock: &'static str, held: &Value, bind: &str) {
         let (lease, is_bound) = (held["lease"].as_str().unwrap(), bind != "none");
         let line = match is_bound {
             true => format!("GET /v1/leases/{lease}?consistency=local"),
@@ -86,8 +86,8 @@ impl Client {
         let lease = granted["lease"].as_str().unwrap();
         let renewal = format!("POST /v1/leases/{lease}/keepalive");
         let request = json!({"lease": lease, "wait": WAIT}).to_string();
-        let (line, accept) = (format!("POST /v1/locks/{lock}"), ("Accept", "application/x-ndjson"));
-        let stream = Stream::try_open(&self.socket, &line, &[accept], request.as_bytes()).ok()?;
+        let line = format!("POST /v1/locks/{lock}");
+        let stream = Stream::try_open(&self.socket, &line, STREAM, request.as_bytes()).ok()?;
         loop {
             match stream.line_within(Duration::from_millis(500)).map(|line| line.json()) {
                 Err(RecvTimeoutError::Disconnected) => break,
@@ -104,9 +104,22 @@ impl Client {
     fn hold_with_connection(&mut self, lock: &'static str, ttl: &str) -> Option<()> {
         let request = json!({"ttl": ttl, "wait": WAIT}).to_string();
         let line = format!("POST /v1/locks/{lock}");
-        let stream = Stream::try_open(&self.socket, &line, &[], request.as_bytes()).ok()?;
+        let stream = Stream::try_open(&self.socket, &line, STREAM, request.as_bytes()).ok()?;
         let held = messages(&stream).find(|message| message["state"] == "held")?;
         self.hold_by_http(lock, &held, "connection");
+        Some(())
+    }
+
+    /// Leaves out `for` and `Accept`, and takes status 200 for the grant. Whatever the first message
+    /// says, it only looks for the token and the lease there.
+    fn hold_by_status(&mut self, lock: &'static str, ttl: &str) -> Option<()> {
+        let request = json!({"ttl": ttl, "wait": WAIT}).to_string();
+        let line = format!("POST /v1/locks/{lock}");
+        let stream = Stream::try_open(&self.socket, &line, &[], request.as_bytes()).ok()?;
+        if stream.status == 200 {
+            let first = messages(&stream).next().filter(|first| first["token"].is_u64())?;
+            self.hold_by_http(lock, &first, "connection");
+        }
         Some(())
     }
 
@@ -153,10 +166,11 @@ pub fn by_http(mut client: Client) {
     loop {
         let (lock, seconds) = client.choose_lock(&LOCKS);
         let ttl = format!("{seconds}s");
-        match client.rng.below(6) {
+        match client.rng.below(7) {
             0 | 1 => client.hold_with_keepalives(lock, &ttl).unwrap_or_default(),
             2 => client.hold_with_connection(lock, &ttl).unwrap_or_default(),
             3 => client.hold_without_reading(lock, &ttl).unwrap_or_default(),
+            4 => client.hold_by_status(lock, &ttl).unwrap_or_default(),
             _ => client.hold_with_process(lock, &ttl),
         }
     }

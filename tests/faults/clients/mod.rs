@@ -3,6 +3,7 @@
 
 mod candidates;
 pub mod counters;
+mod further;
 mod habits;
 mod holders;
 mod leaders;

@@ -67,6 +67,7 @@ impl Client {
             self.request_time(lock, &line, &[]);
         }
 
+        self.maybe_share_lease(&format!("/v1/locks/{lock}"), token);
         self.pause(400);
         if !habits.leaves_silently {
             self.freeze_sometimes();

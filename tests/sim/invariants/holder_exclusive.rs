@@ -17,6 +17,8 @@ pub struct HolderExclusive {
     pub is_disabled: bool,
     /// True time until which each lease was promised to be valid, in microseconds.
     until: BTreeMap<LeaseId, u64>,
+    /// The same for further locks under the lease of a grant. The end of the grant voids none.
+    further_until: BTreeMap<LeaseId, u64>,
     ended: BTreeSet<LeaseId>,
     /// The leases of which somebody has forced a takeover.
     forced: BTreeSet<LeaseId>,
@@ -41,6 +43,15 @@ impl HolderExclusive {
         );
         let known = self.until.entry(lease).or_default();
         *known = until.max(*known);
+    }
+
+    /// Records that a node promises the lease of a grant to the holder of a further lock or key.
+    pub fn promised_further(&mut self, now: u64, lease: LeaseId, until: u64) {
+        let known = self.further_until.entry(lease).or_default();
+        *known = until.max(*known);
+        if self.ended.contains(&lease) {
+            self.ended(now, lease);
+        }
     }
 
     /// Checks a client that a node reports as a holder. The lock has `slots` slots, and the
@@ -115,7 +126,7 @@ impl HolderExclusive {
     /// Checks that no promise for a lease lasts beyond its end.
     pub fn ended(&mut self, now: u64, lease: LeaseId) {
         self.ended.insert(lease);
-        let until = self.until.remove(&lease).unwrap_or(0);
+        let until = self.until.remove(&lease).max(self.further_until.remove(&lease)).unwrap_or(0);
         crate::ensure!(
             until <= now || self.is_disabled,
             "lease_minimum",

@@ -10,6 +10,8 @@
 //!   has decided to release. A step also ends when the process that it has named exits.
 //! - A release by an earlier boot may still be on its way. The state machine refuses it as soon as
 //!   this boot has written anything, so nothing is granted before that.
+//!
+//! A shared lease is neither released nor shortened (`state/queue/sharing.rs`).
 
 use std::collections::BTreeMap;
 
@@ -20,7 +22,9 @@ use super::ends::{End, GrantEnds};
 use super::promises::{on_own_clock, reliable_part};
 use super::step_terms::Step;
 use crate::replica::View;
-use crate::state::{Candidacy, Candidate, Claim, LEADER_EXITED, Lease, Operation, StateMachine};
+use crate::state::{
+    Candidacy, Candidate, Claim, LEADER_EXITED, Lease, Mode, Operation, StateMachine,
+};
 
 const SILENT: &str = "it has stopped requesting steps";
 const OUTDATED: &str = "its token is from before a restore or a recovery";
@@ -94,8 +98,11 @@ impl StepRequest {
         if machine.needs_token_for_claim(lease, token)
             && (!machine.is_waiting(queue, token) || machine.may_skip_waiters(queue, token))
         {
+            if lease.is_shared() {
+                return StepAction::Outdated(now);
+            }
             let (queue, lease) = (queue.clone(), lease.id);
-            return StepAction::Submit(Operation::Requeue { queue, lease });
+            return StepAction::Submit(Operation::Requeue { queue, lease, mode: Mode::Exclusive });
         }
         if let Some(value) = self.value.take().filter(|value| value != published) {
             let name = queue.name.clone();
@@ -202,10 +209,8 @@ impl StepRecord {
     }
 
     /// Returns true if only a process that has exited still needs the lease.
-    fn has_exited(&self, lease: &Lease, now: Instant) -> bool {
-        self.ends.has_exited()
-            && self.ends.end().is_none_or(|end| now >= end.stays_until)
-            && !lease.has_other_locks()
+    fn has_exited(&self, now: Instant) -> bool {
+        self.ends.has_exited() && self.ends.end().is_none_or(|end| now >= end.stays_until)
     }
 
     /// Returns true if the candidate has stopped calling, and its lease would outlast that. A lease
@@ -224,7 +229,7 @@ impl StepRecord {
         let lease = candidate.lease;
         self.ttl_for_earlier(step, now) <= step.ttl()
             && step.wants_less_than(lease.ttl)
-            && lease.keys.len() == 1
+            && !lease.is_shared()
     }
 
     fn release(&mut self, candidate: &Candidate<'_>, reason: Departure<'_>) -> Operation {
@@ -280,8 +285,11 @@ impl Steps {
         record.needed_ttl = request.step.waiting_ttl();
         record.ends.request(request.worker);
         mutant!(StepGrantedDuringRelease, record.release = None);
-        if let Some(release) = &record.release {
-            return StepAction::Submit(release.clone());
+        let is_shared = candidate.lease.is_shared();
+        match &record.release {
+            Some(_) if is_shared => return StepAction::Left,
+            Some(release) => return StepAction::Submit(release.clone()),
+            None => {}
         }
 
         // A claim whose outcome is unknown could shorten the lease later. The next one voids it.
@@ -302,6 +310,7 @@ impl Steps {
             }
             StepAction::Outdated(_) => {
                 return match record.end() {
+                    _ if is_shared => StepAction::Outdated(now + candidate.lease.ttl),
                     Some(end) if now < end => StepAction::Outdated(end),
                     _ => StepAction::Submit(record.release(&candidate, Departure::Outdated)),
                 };
@@ -323,7 +332,7 @@ impl Steps {
     /// the candidate has given up on this request, and has been granted a later one.
     pub fn leave(&mut self, candidate: &Candidate<'_>, arrived: Instant) -> Option<Operation> {
         let record = self.record(candidate, arrived);
-        if record.last_granted > Some(arrived) {
+        if record.last_granted > Some(arrived) || candidate.lease.is_shared() {
             return None;
         }
 
@@ -362,7 +371,7 @@ impl Steps {
         now: Instant,
     ) -> Handover {
         // The state may be too old to show how long the last step was. The lease still expires.
-        if !self.has_written(machine) {
+        if !self.has_written(machine) || candidate.lease.is_shared() {
             return Handover::Stay;
         }
 
@@ -371,7 +380,7 @@ impl Steps {
             return Handover::Now(release.clone());
         }
 
-        if record.has_exited(candidate.lease, now) {
+        if record.has_exited(now) {
             return Handover::Now(record.release(candidate, Departure::Exited));
         }
 

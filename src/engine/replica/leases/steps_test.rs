@@ -1,13 +1,15 @@
 //! Tests the steps of candidates on three replicas, with a clock that the test advances.
 
 use bytes::Bytes;
-use quorumd_base::{NodeId, Revision, Span, Token, WallMillis};
+use quorumd_base::{LeaseId, NodeId, Span, Token, WallMillis};
 use quorumd_testkit::caught_by;
 
 use super::step_terms::Step;
 use super::steps::{Handover, StepAction, StepRequest, Steps, Worker};
+use crate::replica::Options;
 use crate::replica::tests::cluster::{Cluster, lock, put};
-use crate::state::{Candidacy, EpochStart, Fence, Holder, Operation, QueueKind, check};
+use crate::state::{Candidacy, Condition, EpochStart, Holder, Operation, Outcome, Refusal, check};
+use crate::wire::FORMAT;
 
 const TIMEOUT: Span = Span::from_secs(5);
 const PAUSED: Option<&str> = Some("it is paused");
@@ -25,7 +27,13 @@ struct Host {
 
 impl Host {
     fn new() -> Self {
-        let (cluster, leader) = Cluster::with_leader();
+        Self::in_format(FORMAT)
+    }
+
+    fn in_format(format: u32) -> Self {
+        let mut cluster = Cluster::with(3, &Options { format, ..Options::default() });
+        let leader = cluster.elect();
+        cluster.advance(Span::from_secs(1));
         let node = cluster.node_other_than(leader);
         let steps = Steps::new(node, cluster.replicas[&node].status().boot);
         Self { cluster, node, steps, worker: None, ttl: None }
@@ -84,6 +92,11 @@ impl Host {
 
     fn queue_length(&self) -> usize {
         self.cluster.replicas[&self.node].view().machine.candidates(self.node).count()
+    }
+
+    fn lease(&self, who: &str) -> LeaseId {
+        let view = self.cluster.replicas[&self.node].view();
+        view.machine.candidate(self.node, &candidacy(who, 1).queue(), who).unwrap().lease.id
     }
 
     fn lease_ttl(&self, who: &str) -> Span {
@@ -522,34 +535,72 @@ fn the_steps_of_a_dead_process_do_not_outlast_its_successor() {
     assert_eq!(host.queue_length(), 0);
 }
 
+/// Returns the writes that put a further lock and a key under a lease.
+fn further_uses(lease: LeaseId) -> [Operation; 2] {
+    let Operation::Acquire(mut acquire) = lock("x", TIMEOUT) else { unreachable!() };
+    acquire.holder = Holder::Existing(lease);
+    let (key, value, condition) = ("k".into(), Bytes::new(), Condition::None);
+    [Operation::Acquire(acquire), Operation::Put { key, value, lease: Some(lease), condition }]
+}
+
 #[test]
-fn a_candidate_keeps_its_other_locks_when_a_rise_gives_it_a_new_token() {
-    for kind in [QueueKind::Lock, QueueKind::Election] {
-        let mut host = Host::new();
-        host.request("old", 1).unwrap();
-        assert_eq!(host.request("next", 60), None);
-        let StepAction::Refuse(lease, _) = host.decide("next", 60) else { panic!("no waiter") };
-        let Operation::Acquire(mut acquire) = lock("x", TIMEOUT) else { unreachable!() };
-        (acquire.holder, acquire.queue.kind) = (Holder::Existing(lease), kind);
-        let queue = acquire.queue.clone();
-        host.submit(Operation::Acquire(acquire));
-        let token = host.cluster.replicas[&host.node].view().machine.holders(&queue)[0].token;
-        let other = Fence { queue, token };
-
-        for rise in [1_000, 2_000] {
-            host.submit(Operation::Rise { revision: Revision(rise) });
-            host.submit(Operation::Requeue { queue: other.queue.clone(), lease });
-        }
-        host.pass(5);
-        let token = host.request("next", 60).unwrap();
-        assert!(token > Token(2_000));
-        assert_eq!(host.hand_over("next", None), Handover::Stay);
-
-        host.restart();
-        host.pass(2);
-        assert_eq!(host.request("next", 60), Some(token));
-        let view = host.cluster.replicas[&host.node].view();
-        assert!(view.machine.holds(&other), "{kind:?}");
-        check(&view.machine);
+fn the_lease_of_a_candidate_takes_no_further_lock_or_key() {
+    let mut host = Host::new();
+    host.request("a", 1).unwrap();
+    for operation in further_uses(host.lease("a")) {
+        let ticket = host.cluster.submit(host.node, operation, TIMEOUT);
+        host.cluster.settle();
+        let refused = Outcome::Refused(Refusal::LeaseOfGrant);
+        assert_eq!(host.cluster.answer(host.node, ticket), Some(&Ok(refused)));
     }
+}
+
+caught_by!(GrantSharesItsLease, the_lease_of_a_candidate_takes_no_further_lock_or_key());
+
+#[test]
+fn a_shared_lease_ends_only_by_expiry() {
+    for further in 0..2 {
+        let mut host = Host::in_format(8);
+        host.worker = Some(Worker(1));
+        host.request("a", 20).unwrap();
+        let (lease, ttl) = (host.lease("a"), host.lease_ttl("a"));
+        host.submit(further_uses(lease)[further].clone());
+
+        host.pass(25);
+        host.request("a", 1).unwrap();
+        assert_eq!(host.lease_ttl("a"), ttl, "a shorter step");
+        host.pass(15);
+        assert_eq!(host.hand_over("a", None), Handover::Stay, "silence");
+        assert_eq!(host.hand_over("a", PAUSED), Handover::Stay, "a pause");
+        host.steps.worker_exited(Worker(1));
+        assert_eq!(host.hand_over("a", None), Handover::Stay, "an exit");
+
+        host.jump();
+        assert_eq!(host.hand_over("a", None), Handover::Stay, "a jump");
+        host.request("a", 1);
+        {
+            let view = host.cluster.replicas[&host.node].view();
+            let candidate = view.machine.candidates(host.node).next().unwrap();
+            assert_eq!(candidate.lease.id, lease, "a request after a jump");
+            assert_eq!(host.steps.leave(&candidate, host.cluster.now), None, "a DELETE");
+        }
+
+        host.pass(30);
+        assert_eq!(host.queue_length(), 0);
+    }
+}
+
+caught_by!(SharedLeaseEndsEarly, a_shared_lease_ends_only_by_expiry());
+
+#[test]
+fn a_release_is_not_repeated_once_the_lease_is_shared() {
+    let mut host = Host::in_format(8);
+    host.request("a", 1).unwrap();
+    host.pass(2);
+    assert!(matches!(host.hand_over("a", PAUSED), Handover::Now(_)));
+
+    let [further, _] = further_uses(host.lease("a"));
+    host.submit(further);
+    assert_eq!(host.hand_over("a", PAUSED), Handover::Stay);
+    assert_eq!(host.decide("a", 1), StepAction::Left);
 }

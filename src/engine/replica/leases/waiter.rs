@@ -5,7 +5,7 @@
 use quorumd_base::{Instant, LeaseId, Revision, Span, Token};
 
 use crate::replica::{Promise, PromiseState, View};
-use crate::state::{Bind, Operation, QueueName};
+use crate::state::{Bind, Mode, Operation, QueueName};
 
 /// A holder is informed this long before its lease deadline, so that the message arrives in time.
 pub const LOST_MESSAGE_MARGIN: Span = Span::from_millis(25);
@@ -17,6 +17,8 @@ pub struct Waiter {
     pub queue: QueueName,
     /// The lease of the entry.
     pub lease: LeaseId,
+    /// The mode that the caller has requested.
+    pub mode: Mode,
     /// The token of the entry.
     pub token: Token,
     /// When the caller stops waiting.
@@ -89,7 +91,7 @@ impl Waiter {
         let Some(position) = position else {
             // Another request under the same lease may have fetched the new token.
             let is_requeued = view.machine.is_too_low_for_new_holder(self.token)
-                && view.machine.is_queued(&self.queue, self.lease);
+                && view.machine.is_queued(&self.queue, self.lease, self.mode);
             return if is_requeued {
                 Standing::NeedsNewToken
             } else {
@@ -120,17 +122,17 @@ impl Waiter {
 
     /// Returns the write for [`Standing::NeedsNewToken`].
     pub fn requeue(&self) -> Operation {
-        Operation::Requeue { queue: self.queue.clone(), lease: self.lease }
+        Operation::Requeue { queue: self.queue.clone(), lease: self.lease, mode: self.mode }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorumd_base::{NodeId, Span};
+    use quorumd_base::{NodeId, Revision, Span};
 
     use super::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
     use crate::replica::tests::cluster::{Cluster, lock};
-    use crate::state::{Acquire, Bind, Holder, Operation, Outcome, QueueKind};
+    use crate::state::{Acquire, Bind, Holder, Mode, Operation, Outcome, QueueKind, Refusal};
 
     const TTL: Span = Span::from_secs(10);
     const NODE: NodeId = NodeId(1);
@@ -138,13 +140,13 @@ mod tests {
     fn enqueue(cluster: &mut Cluster, change: impl FnOnce(&mut Acquire)) -> Waiter {
         let Operation::Acquire(mut acquire) = lock("l", TTL) else { unreachable!() };
         change(&mut acquire);
-        let queue = acquire.queue.clone();
+        let (queue, mode) = (acquire.queue.clone(), acquire.mode);
         let ticket = cluster.submit(NODE, Operation::Acquire(acquire), TTL);
         cluster.settle();
         let Some(&Ok(Outcome::Acquired { lease, token, .. })) = cluster.answer(NODE, ticket) else {
             panic!("the request was not applied");
         };
-        Waiter { queue, lease, token, deadline: None, reporting: Reporting::Stream }
+        Waiter { queue, lease, mode, token, deadline: None, reporting: Reporting::Stream }
     }
 
     fn standing(cluster: &Cluster, waiter: &Waiter, after: Span) -> Standing {
@@ -190,6 +192,28 @@ mod tests {
             cluster.submit(NODE, operation, TTL);
             cluster.settle();
             assert_eq!(standing(cluster, &holder, Span::ZERO), Standing::Lost(loss));
+        }
+    }
+
+    #[test]
+    fn a_waiter_from_before_a_rise_adopts_no_entry_of_the_other_mode() {
+        for [first, second] in [[Mode::Exclusive, Mode::Shared], [Mode::Shared, Mode::Exclusive]] {
+            let cluster = &mut elected();
+            let lease = cluster.grant(NODE, TTL, Bind::None);
+            let enter = |cluster: &mut Cluster, mode| {
+                enqueue(cluster, |it| (it.holder, it.mode) = (Holder::Existing(lease), mode))
+            };
+            let waiter = enter(cluster, first);
+            let release =
+                Operation::Release { queue: waiter.queue.clone(), token: waiter.token, by: None };
+            cluster.submit(NODE, Operation::Rise { revision: Revision(1_000) }, TTL);
+            cluster.submit(NODE, release, TTL);
+            enter(cluster, second);
+            assert_eq!(standing(cluster, &waiter, Span::ZERO), Standing::Lost(Loss::Released));
+
+            let late = cluster.submit(NODE, waiter.requeue(), TTL);
+            cluster.settle();
+            assert_eq!(cluster.answer(NODE, late), Some(&Ok(Refusal::NotHeld.into())));
         }
     }
 

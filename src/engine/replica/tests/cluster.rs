@@ -582,7 +582,6 @@ pub(crate) fn lease_record(id: u64, ttl: Span, bind: Bind, parent: Option<u64>) 
         generation: 1,
         owned_by_place: false,
         is_timed: false,
-        requeued_as: None,
         idempotency: None,
         last_claim: None,
         owner: None,

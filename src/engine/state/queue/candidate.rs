@@ -154,7 +154,7 @@ impl StateMachine {
         self.leases.candidates_from(node, "").filter_map(|lease| self.candidate_of(lease))
     }
 
-    /// Returns the candidate's own queue entry: the oldest of its lease, unless it was requeued.
+    /// Returns the candidate's own queue entry: the oldest of its lease.
     pub fn candidate_of<'a>(&'a self, lease: &'a Lease) -> Option<Candidate<'a>> {
         let entries = lease.keys.iter().filter_map(|key| {
             let (queue, ..) = parse_queue_key(key)?;
@@ -163,7 +163,7 @@ impl StateMachine {
             Some(Candidate { queue, token, lease, value: &content.value })
         });
 
-        // Its user may have acquired something else under the same lease since.
-        entries.min_by_key(|entry| (lease.requeued_as != Some(entry.token), entry.token))
+        // A shared lease has later ones.
+        entries.min_by_key(|entry| entry.token)
     }
 }

@@ -113,9 +113,8 @@ impl StateMachine {
     ) {
         let protects_other_keys = Feature::CandidateTtls.is_in(self.format);
         self.change_lease(lease, |lease| {
-            // The holder of a further lock under a candidate's lease relies on all of its time.
-            let is_shared = lease.candidate().is_some() && lease.keys.len() > 1;
-            lease.ttl = if protects_other_keys && is_shared { ttl.max(lease.ttl) } else { ttl };
+            let keeps_ttl = protects_other_keys && lease.is_shared();
+            lease.ttl = if keeps_ttl { ttl.max(lease.ttl) } else { ttl };
             lease.add_owner(host, owner);
             lease.generation += 1;
         });

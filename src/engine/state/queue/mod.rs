@@ -22,6 +22,7 @@ pub(super) mod maintenance;
 pub(super) mod owner;
 mod renewal;
 mod requeue;
+mod sharing;
 pub(super) mod timed;
 pub(super) mod withdraw;
 
@@ -261,8 +262,13 @@ impl StateMachine {
         // All checks come before the first change, because a refusal must change nothing.
         match &acquire.holder {
             Holder::Existing(lease) => {
-                // The lease of a timed lock can be shortened, so no other lock may rely on it.
-                if self.leases.find(*lease).is_none_or(|lease| lease.is_timed) {
+                let key = queue_key(&acquire.queue, *lease, acquire.mode);
+                let found = self.leases.find(*lease);
+                if let Some(Err(refusal)) = found.map(|it| it.check_joinable(&key, self.format)) {
+                    return refusal.into();
+                }
+                // Up to format 8, this is how the lease of a timed lock refuses other locks.
+                if found.is_none_or(|lease| lease.is_timed) {
                     return Refusal::LeaseNotFound { lease: *lease }.into();
                 }
 
@@ -275,7 +281,6 @@ impl StateMachine {
                     Ok(None) => {}
                 }
 
-                let key = queue_key(&acquire.queue, *lease, acquire.mode);
                 if let Err(refusal) = self.leases.check_attach(&key, Some(*lease), self.format) {
                     return refusal.into();
                 }

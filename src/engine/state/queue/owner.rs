@@ -113,7 +113,7 @@ impl Lease {
     }
 
     /// Returns true if a further lock was acquired under a candidate's lease. It names no process.
-    pub fn has_other_locks(&self) -> bool {
+    fn has_other_locks(&self) -> bool {
         self.keys.iter().filter_map(|key| parse_queue_key(key)).count() > 1
     }
 
@@ -155,7 +155,7 @@ impl StateMachine {
         let last = (host, number.or(Some(u64::MAX)), LeaseId(u64::MAX));
         let leases = self.leases.owned.range(first..=last).filter_map(|&(.., id)| self.lease(id));
         leases
-            .filter(|lease| self.may_end(lease))
+            .filter(|lease| self.may_end(lease) && !lease.is_shared())
             .filter_map(|lease| Some((lease, lease.owner.as_deref()?)))
     }
 

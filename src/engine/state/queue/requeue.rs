@@ -9,7 +9,7 @@
 //! - A candidate or a timed lock has been granted nothing until its first claim.
 //! - For all others, the state remembers the *late holders*, whose turn came with a low token.
 
-use quorumd_base::{Feature, LeaseId, RequestId, Token, mutant};
+use quorumd_base::{Feature, LeaseId, RequestId, Revision, Token, mutant};
 
 use super::EntryRecord;
 use crate::state::digest::late_holder_hash;
@@ -36,6 +36,16 @@ impl StateMachine {
         self.late_holders.contains(&token)
     }
 
+    /// Returns true if an entry that was first in `revision` may have been a late holder then. The
+    /// state forgets that once the entry has left or has its new token.
+    pub fn may_have_been_late(&self, name: &QueueName, token: Token, revision: Revision) -> bool {
+        if self.entry_record(name, token).is_some() {
+            return self.is_late_holder(token);
+        }
+        self.is_too_low_for_new_holder(token)
+            && !self.is_too_low_for_new_holder(Token(revision.get()))
+    }
+
     /// Notes that a waiter has become a holder.
     pub(super) fn note_turn(&mut self, token: Token) {
         if self.is_too_low_for_new_holder(token) && self.late_holders.insert(token) {
@@ -57,9 +67,10 @@ impl StateMachine {
         request: RequestId,
         name: &QueueName,
         lease: LeaseId,
+        mode: Mode,
         effects: &mut Effects,
     ) -> Outcome {
-        let Some(entry) = self.entry_of_lease(name, lease).cloned() else {
+        let Some(entry) = self.entry_of_lease(name, lease, mode).cloned() else {
             return Refusal::NotHeld.into();
         };
 
@@ -67,9 +78,13 @@ impl StateMachine {
             it.candidate().is_some()
                 && self.candidate_of(it).is_some_and(|own| own.token == entry.token)
         });
+        // With a new token, the candidate's entry would no longer be the oldest of its lease.
+        if candidate.is_some_and(Lease::is_shared) {
+            return Refusal::LeaseOfGrant.into();
+        }
+
         let is_waiting_candidate =
             candidate.is_some_and(|it| self.needs_token_for_claim(it, entry.token));
-        let passes_other_locks = candidate.is_some_and(Lease::has_other_locks);
         if !is_waiting_candidate && !self.is_late_holder(entry.token) {
             // Another request was faster, and relies on the entry too (`withdraw.rs`).
             self.set_repeated_acquire(entry.token, request);
@@ -80,25 +95,19 @@ impl StateMachine {
         if let Some(&repeated) = self.repeated_acquires.get(&entry.token) {
             self.set_repeated_acquire(renewed, repeated);
         }
-        if passes_other_locks {
-            // Otherwise the oldest of them would pass for the candidate's entry.
-            self.change_lease(lease, |lease| lease.requeued_as = Some(renewed));
-        }
         self.take_hold(entry.token);
         self.recreate_key(&entry.key, effects);
         self.acquired(name, lease, renewed, effects)
     }
 
-    /// Returns true if this lease has a queue entry, whatever its token.
-    pub(crate) fn is_queued(&self, name: &QueueName, lease: LeaseId) -> bool {
-        self.entry_of_lease(name, lease).is_some()
+    /// Returns true if this lease has a queue entry in this mode, whatever its token.
+    pub(crate) fn is_queued(&self, name: &QueueName, lease: LeaseId, mode: Mode) -> bool {
+        self.entry_of_lease(name, lease, mode).is_some()
     }
 
-    fn entry_of_lease(&self, name: &QueueName, lease: LeaseId) -> Option<&EntryRecord> {
-        [Mode::Exclusive, Mode::Shared].into_iter().find_map(|mode| {
-            let (_, content) = self.keys.content(&queue_key(name, lease, mode))?;
-            let entry = self.entry_record(name, Token(content.create_revision.get()))?;
-            (entry.lease == lease).then_some(entry)
-        })
+    fn entry_of_lease(&self, name: &QueueName, lease: LeaseId, mode: Mode) -> Option<&EntryRecord> {
+        let (_, content) = self.keys.content(&queue_key(name, lease, mode))?;
+        let entry = self.entry_record(name, Token(content.create_revision.get()))?;
+        (entry.lease == lease).then_some(entry)
     }
 }

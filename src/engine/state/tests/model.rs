@@ -961,6 +961,7 @@ fn name_of(outcome: &Outcome) -> &'static str {
             Refusal::Fenced => "refused: fenced",
             Refusal::FutureRevision { .. } => "refused: future revision",
             Refusal::LeaseNotFound { .. } => "refused: lease not found",
+            Refusal::LeaseOfGrant => "refused: lease of a grant",
             Refusal::LockHeld { .. } => "refused: lock held",
             Refusal::LeasePinned | Refusal::QueueClosed => "refused: unmanaged",
             Refusal::NotHeld => "refused: not held",

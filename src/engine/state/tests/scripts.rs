@@ -204,6 +204,7 @@ impl Runner {
             },
             "rise" => Operation::Rise { revision: Revision(next(args)?) },
             "requeue" => Operation::Requeue {
+                mode: mode(args)?,
                 queue: queue_name(args)?,
                 lease: lease_id(&next::<String>(args)?)?,
             },
@@ -262,11 +263,7 @@ impl Runner {
             None => Holder::New(new_lease(args)?),
         };
         let slots = take(args, "slots")?.unwrap_or(1);
-        let mode = match args.take_key("mode") {
-            Some("shared") => Mode::Shared,
-            Some(other) => return Err(format!("unknown mode {other}").into()),
-            None => Mode::Exclusive,
-        };
+        let mode = mode(args)?;
         let value = value(&take::<String>(args, "value")?.unwrap_or_default());
         let wait_policy = match args.next_pos() {
             Some("try") => WaitPolicy::Try,
@@ -692,6 +689,14 @@ fn value(text: &str) -> Bytes {
         return unit.repeat(count).into();
     }
     Bytes::copy_from_slice(text.as_bytes())
+}
+
+fn mode(args: &mut ArgumentConsumer<'_>) -> Result<Mode> {
+    match args.take_key("mode") {
+        Some("shared") => Ok(Mode::Shared),
+        Some(other) => Err(format!("unknown mode {other}").into()),
+        None => Ok(Mode::Exclusive),
+    }
 }
 
 fn condition(args: &mut ArgumentConsumer<'_>) -> Result<Condition> {

@@ -58,8 +58,7 @@ pub(super) fn obstacle(
     applications::obstacle(machine, &context.agent.as_ref()?.name, service)
 }
 
-/// Returns the write for a `DELETE`. A further lock under the same lease keeps the entry, as it
-/// does for a local candidate.
+/// Returns the write for a `DELETE`, or `None` for a shared lease, which is left to expire.
 pub(super) fn release(
     context: &Context,
     order: &StepOrder,
@@ -68,12 +67,12 @@ pub(super) fn release(
     machine: &StateMachine,
 ) -> Option<Operation> {
     let &Candidate { ref queue, token, lease, .. } = candidate;
-    let obstacle = obstacle(context, service, machine);
+    if lease.is_shared() {
+        return None;
+    }
 
+    let obstacle = obstacle(context, service, machine);
     let departure = match (order.departure, &obstacle) {
-        (Some(AgentDeparture::Exited | AgentDeparture::Silent), _) if lease.has_other_locks() => {
-            return None;
-        }
         (Some(AgentDeparture::Exited), _) => Departure::Exited,
         (Some(_), Some(obstacle)) => Departure::Obstacle(obstacle),
         (Some(_), None) if machine.is_outdated(token) => Departure::Outdated,

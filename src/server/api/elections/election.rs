@@ -316,10 +316,18 @@ impl LeaderStream {
         }
     }
 
+    /// Returns false if the first entry needs a new token. This node's state may be ahead of the
+    /// stream, which is at `revision`.
+    fn leads(&self, token: Token, revision: Revision) -> bool {
+        self.last_leader.flatten().is_some_and(|(announced, _)| announced == token)
+            || !self.context.node.view().machine.may_have_been_late(&self.queue, token, revision)
+    }
+
     /// Returns a message if the leader or its value has changed since the last message.
     fn leader(&mut self, revision: Revision) -> Option<ElectionMessage> {
         self.revision = revision;
-        let record = self.places.values().min_by_key(|record| record.create_revision);
+        let first = self.places.values().min_by_key(|record| record.create_revision);
+        let record = first.filter(|it| self.leads(Token(it.create_revision.get()), revision));
         let now = record.map(|record| (Token(record.create_revision.get()), record.mod_revision));
         if self.last_leader == Some(now) {
             return None;

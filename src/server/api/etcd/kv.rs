@@ -30,7 +30,7 @@ pub(super) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, 
     }
     let (key, value, lease) = read_put(&call, &request)?;
     call.permit(vec![RequiredRight::Write(KeyRange::Key(key.clone()))])?;
-    call.context.check_lease_owners(&call.requester(), lease).await?;
+    call.context.check_attachable(&call.requester(), lease).await?;
     match call.submit(Operation::Put { key, value, lease, condition: Condition::None }).await? {
         Outcome::Put { revision, .. } => {
             Ok(PutResponse { header: Some(call.header(revision)), prev_kv: None })

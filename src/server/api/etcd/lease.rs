@@ -157,10 +157,17 @@ async fn renewal(call: Call, id: i64) -> Result<LeaseKeepAliveResponse, Fault> {
     Ok(LeaseKeepAliveResponse { header, ID: id, TTL: ttl })
 }
 
-/// Returns the time to live in seconds, or zero if the lease has ended.
+/// Returns the time to live in seconds, or zero if the lease has ended or takes no keepalives. An
+/// error would end the renewals of all other leases on the stream.
 async fn renew(call: &Call, lease: LeaseId) -> Result<i64, Fault> {
+    if call.context.refuses_keepalive(&call.requester(), lease).await? {
+        return Ok(0);
+    }
     let promise = call.context.node.keepalive(lease, call.timeout).await;
     let promise = promise.map_err(|error| Fault::from(error).of_read())?;
+    if call.context.refuses_keepalive(&call.requester(), lease).await? {
+        return Ok(0);
+    }
     let is_alive = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
 
     let permit = call.permit(vec![RequiredRight::Lease])?;

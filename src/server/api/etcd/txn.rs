@@ -53,7 +53,7 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
 
         let mut translation = Translation { call: &call, reads, kept: BTreeMap::new() };
         let (txn, [then_fails, else_fails]) = translation.outermost(&request)?;
-        call.context.check_lease_owners(&call.requester(), required_access(&txn).1).await?;
+        call.context.check_attachable(&call.requester(), required_access(&txn).1).await?;
         let txn = if keeps { unless_changed(txn, translation.kept) } else { txn };
 
         let outcome = match any(&request, writes) {

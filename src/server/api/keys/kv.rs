@@ -174,7 +174,7 @@ pub(crate) async fn put(context: &Context, request: ApiRequest) -> ApiResult {
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     let started = Instant::now();
-    context.check_lease_owners(&requester, lease).await?;
+    context.check_attachable(&requester, lease).await?;
     let requester = requester.since(started);
 
     let value = body::read(request.body, context.options.value_bytes_max, "the value").await?;

@@ -44,7 +44,7 @@ pub(crate) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     let started = Instant::now();
-    context.check_lease_owners(&requester, leases).await?;
+    context.check_attachable(&requester, leases).await?;
 
     let patience = requester.since(started).timeout;
     let prefixes = prefixes_of(&txn);

@@ -126,8 +126,14 @@ pub(crate) async fn keepalive(context: &Arc<Context>, request: ApiRequest) -> Ap
     let requester = Requester { subject: &request.subject, idempotency: None, timeout };
     let started = Instant::now();
     context.check_lease_owners(&requester, [lease]).await?;
+    if context.refuses_keepalive(&requester.since(started), lease).await? {
+        return Err(ApiError::lease_of_grant());
+    }
     let timeout = requester.since(started).timeout;
     let promise = context.node.keepalive(lease, timeout).await?;
+    if context.refuses_keepalive(&requester.since(started), lease).await? {
+        return Err(ApiError::lease_of_grant());
+    }
     let promise = promise.ok_or_else(ApiError::lease_not_found)?;
     if promise.state == PromiseState::Lost {
         return Err(ApiError::lease_not_found());
@@ -386,8 +392,13 @@ impl LeaseStates {
         }
     }
 
-    /// A timed lock ends with its grants, before the deadline of its lease.
+    /// A step or a timed lock ends with its grants, before the deadline of its lease.
     fn within_grants(&self, promise: Promise) -> LeaseReport {
+        let unknown = LeaseReport { state: LeaseState::Active, valid_for: None, reason: None };
+        if !self.context.node.view().machine.lease(self.lease).is_none_or(Lease::honours_keepalives)
+        {
+            return unknown;
+        }
         if self.context.node.view().machine.timed_lock_of(self.lease).is_none() {
             return LeaseReport::of(promise);
         }
@@ -397,7 +408,7 @@ impl LeaseStates {
             Some(left) => {
                 LeaseReport::of(Promise { valid_for: promise.valid_for.min(left), ..promise })
             }
-            None => LeaseReport { state: LeaseState::Active, valid_for: None, reason: None },
+            None => unknown,
         }
     }
 }

@@ -4,10 +4,13 @@
 //!
 //! | the caller | receives | a granted queue entry |
 //! |---|---|---|
-//! | by default | a stream | ends with the connection |
+//! | by default | a stream, from the grant on | ends with the connection |
 //! | binds to its process | one response | outlives the request |
 //! | names a lease, as the supervisor does | one response, or a stream by `Accept` | outlives it |
 //! | names a lease, with `detach` | one response at once | outlives it, as does a waiting one |
+//!
+//! Many callers take status 200 for the grant. So the stream of a lock or an election begins while
+//! its caller waits only if that caller has named a stream in `Accept`.
 
 use std::sync::Arc;
 
@@ -77,8 +80,8 @@ pub struct Head {
     timeout: Span,
     idempotency: Option<IdempotencyKey>,
     framing: Framing,
-    /// True if the caller requested a stream by its media type. Then a request under an existing
-    /// lease gets a stream too.
+    /// True if the caller requested a stream by its media type. Then the stream reports the wait,
+    /// and a request under an existing lease gets a stream too.
     wants_stream: bool,
     /// True if the queue entry waits without its request.
     is_detached: bool,
@@ -118,17 +121,23 @@ pub async fn acquire(
     let slot = context.stream_slot(head.caller.uid)?;
     let framing = head.framing;
     let connection = head.connection.clone();
+    let reports_wait = head.wants_stream || request.queue.kind == QueueKind::Barrier;
 
-    let (waiting, guard, revision) = enter(context, head, request, permit).await?;
+    let (mut waiting, mut guard, mut revision) = enter(context, head, request, permit).await?;
     if waiting.waiter.reporting == Reporting::Once {
         return waiting.respond_once(guard).await;
+    }
+    if !reports_wait {
+        waiting.until_turn(&mut guard).await?;
+        // The guard must know first, because the caller may start to work at the status.
+        guard.report_to(&connection);
+        revision = context.node.view().machine.revision();
     }
 
     // The body owns the slot and the guard. If the caller disconnects, the body is dropped, and the
     // guard cleans up.
     let body = Body::stream(|sender| async move {
         let _slot = slot;
-        let mut guard = guard;
         waiting.stream(&sender, framing, &connection, &mut guard).await;
         // Only the daemon ends a stream here. A disconnect continues in `ReleaseGuard::drop`.
         guard.end(RequestEnd::ByDaemon);
@@ -214,7 +223,7 @@ async fn enter(
     let named = request.lease.map(|lease| LeaseId(lease.0));
     let started = Instant::now();
     let (holder, process) = holder(context, &head, &request)?;
-    context.check_lease_owners(&requester, named).await?;
+    context.check_attachable(&requester, named).await?;
 
     // A confirmation renews the lease, so it comes after all checks of the request.
     let may_be_bound = |id: &LeaseId| {
@@ -259,6 +268,7 @@ async fn enter(
     let waiter = Waiter {
         queue: request.queue,
         lease,
+        mode: request.mode,
         token,
         deadline: wait.map(|wait| Clock.instant() + Span::from_duration(wait)),
         reporting: if is_stream { Reporting::Stream } else { Reporting::Once },
@@ -398,20 +408,28 @@ impl Waiting {
     /// Waits until the queue entry is granted, and then keeps it. At a barrier, returns the
     /// revision that has released the queue entry.
     async fn until_held(&mut self, mut guard: ReleaseGuard) -> Result<Option<Revision>, ApiError> {
+        let released = self.until_turn(&mut guard).await?;
+        self.context.metrics.held(self.waiter.queue.kind, self.requested_at.elapsed());
+        self.hand_over(guard).await?;
+        Ok(released)
+    }
+
+    /// Like [`until_held`](Self::until_held), but the queue entry still ends with its request.
+    async fn until_turn(&mut self, guard: &mut ReleaseGuard) -> Result<Option<Revision>, ApiError> {
         let mut changes: Option<Changes> = None;
-        let released = loop {
+        loop {
             let seen = self.observe();
             self.context.node.view().check_not_blocked()?;
             match seen.standing {
-                Standing::Held(_) | Standing::NeedsRenewal => break None,
+                Standing::Held(_) | Standing::NeedsRenewal => return Ok(None),
                 Standing::Lost(Loss::Released) => return Err(ApiError::not_held(RELEASED)),
                 Standing::Lost(_) => return Err(ApiError::lease_not_found()),
                 Standing::NeedsNewToken => {
-                    self.requeue(&mut guard).await?;
+                    self.requeue(guard).await?;
                     changes = None;
                     continue;
                 }
-                Standing::Ready(revision) => break Some(revision),
+                Standing::Ready(revision) => return Ok(Some(revision)),
                 Standing::TimedOut => {
                     self.check_not_behind()?;
                     self.cancel().await?;
@@ -428,11 +446,7 @@ impl Waiting {
             };
             let latest = Instant::now() + seen.wait_left.as_duration();
             changes.next(latest).await.map_err(|ending| ending.failure)?;
-        };
-
-        self.context.metrics.held(self.waiter.queue.kind, self.requested_at.elapsed());
-        self.hand_over(guard).await?;
-        Ok(released)
+        }
     }
 
     /// Returns the lease deadline of a holder. If another node keeps the lease alive, this node
@@ -470,9 +484,11 @@ impl Waiting {
             self.context.submit(&requester, None, operation).await?
         };
 
-        // Otherwise the queue entry is gone, which the caller sees next.
-        if let Outcome::Acquired { token, .. } = outcome {
-            self.waiter.token = token;
+        match outcome {
+            Outcome::Acquired { token, .. } => self.waiter.token = token,
+            // The queue entry is gone, which the caller sees next.
+            Outcome::Refused(Refusal::NotHeld) => {}
+            outcome => drop(self.context.accepted_outcome(outcome)?),
         }
         Ok(())
     }

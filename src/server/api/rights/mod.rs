@@ -4,6 +4,7 @@
 //! `restore_wait.rs` refuse applications while the cluster must not serve them.
 
 pub(super) mod access;
+mod grant_leases;
 pub(super) mod old_format;
 pub(super) mod permit;
 mod quota;

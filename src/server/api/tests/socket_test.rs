@@ -207,7 +207,8 @@ impl Server {
 
     pub(super) async fn stream(&self, method: &str, path: &str, body: Value) -> Messages {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let (response, connection) = self.send(method, path, &[], body).await;
+        let accept = [("accept", "application/x-ndjson")];
+        let (response, connection) = self.send(method, path, &accept, body).await;
         let status = response.status().as_u16();
         Messages {
             status,

@@ -1,11 +1,11 @@
 //! Tests the stream of a queue entry through a socket: the checks before it, and its messages.
 
-use quorumd_base::Span;
+use quorumd_base::{Revision, Span};
 use quorumd_client::messages::HexId;
 use quorumd_engine::state::{Bind, NewLease, Operation, Outcome};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::socket_test::Server;
+use super::socket_test::{Messages, Server};
 use crate::api::Options;
 use crate::host::{AccessRuleOptions, AccessRules, Caller};
 
@@ -44,5 +44,45 @@ async fn waiting_is_repeated_and_each_message_is_one_line() {
         let first = stream.line().await.unwrap();
         assert!(first.contains("waiting") && first.contains(part), "{first}");
         assert_eq!(stream.line().await, Some(first));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_from_before_a_rise_is_announced_only_with_its_new_token() {
+    let server = Server::start(Options::default()).await;
+    let path = "/v1/elections/e";
+    let mut bodies = Vec::new();
+    for _ in 0..2 {
+        let lease = server.ask("POST", "/v1/leases", &[], r#"{"ttl": "1h"}"#).await.json();
+        let body = json!({"lease": lease["lease"]}).to_string();
+        server.ask("POST", &format!("{path}?detach=true"), &[], body.clone()).await;
+        bodies.push(body);
+    }
+    let watch = async || server.stream("GET", "/v1/elections/e?watch=true", Value::Null).await;
+    let mut early = watch().await;
+    let old = early.message().await["leader"]["token"].as_u64().unwrap();
+
+    let rise = Operation::Rise { revision: Revision(old + 1_000) };
+    server.host.node().submit(rise, None, Span::from_secs(60)).await.unwrap();
+    let mut between = watch().await;
+    assert_eq!(between.message().await["leader"]["token"], old, "a holder keeps its token");
+
+    server.ask("DELETE", &format!("{path}?token={old}"), &[], "").await;
+    let mut late = watch().await;
+    let next = async |stream: &mut Messages| loop {
+        let mut message = stream.message().await;
+        if message["type"] == "leader" {
+            break message["leader"].take();
+        }
+    };
+    assert_eq!(next(&mut late).await, Value::Null);
+
+    let held = server.ask("POST", path, &[], bodies.remove(1)).await.json();
+    assert!(held["token"].as_u64() > Some(old + 1_000), "{held}");
+    for stream in [&mut early, &mut between] {
+        assert_eq!(next(stream).await, Value::Null);
+    }
+    for stream in [&mut early, &mut between, &mut late] {
+        assert_eq!(next(stream).await["token"], held["token"]);
     }
 }

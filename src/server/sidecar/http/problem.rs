@@ -83,6 +83,14 @@ impl ApiError {
         Self::new(Code::LeaseNotFound, "there is no such lease: it has ended, or never existed")
     }
 
+    /// 409: the lease belongs to a step or a timed lock alone.
+    pub fn lease_of_grant() -> Self {
+        Self::conflict(
+            "this lease belongs to a step or a timed lock, and can end with it at any time: create \
+             a lease of your own with POST /v1/leases, or take a further lock with \"for\"",
+        )
+    }
+
     /// 404: no entry in the queue has this token.
     pub fn token_not_held() -> Self {
         Self::not_held("no place has this token: it was released, or its lease has ended")
@@ -443,6 +451,7 @@ impl From<(Refusal, Vec<Place>)> for ApiError {
             Refusal::Fenced => Self::fenced(),
             Refusal::FutureRevision { revision } => Self::future(revision),
             Refusal::LeaseNotFound { .. } => Self::lease_not_found(),
+            Refusal::LeaseOfGrant => Self::lease_of_grant(),
             Refusal::LockHeld { .. } => Self::lock_held(holders),
             Refusal::LeasePinned => {
                 Self::conflict("the lease belongs to an unmanaged service: see `quorumctl manage`")

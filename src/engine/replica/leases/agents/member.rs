@@ -20,7 +20,7 @@ impl CandidateLease {
     /// Describes a lease for its agent. `None` if something else relies on its length.
     pub fn of(token: Token, lease: &Lease) -> Option<Self> {
         let &Lease { generation, ttl, .. } = lease;
-        (lease.keys.len() == 1).then_some(Self { token, generation, ttl })
+        (!lease.is_shared()).then_some(Self { token, generation, ttl })
     }
 }
 
@@ -48,8 +48,7 @@ impl AgentStep {
         let Candidate { token, lease, .. } = candidate;
         let order =
             self.shorten.filter(|it| it.token == token && it.generation == lease.generation);
-        let least_ttl = if lease.keys.len() > 1 { lease.ttl } else { limits::TTL_MIN };
-        let new_ttl = order.map(|order| order.ttl.clamp(least_ttl, lease.ttl));
+        let new_ttl = order.map(|order| order.ttl.clamp(limits::TTL_MIN, lease.ttl));
         request.next_action(&candidate, new_ttl, view, now)
     }
 }
