@@ -110,8 +110,8 @@ impl Client {
         Some(())
     }
 
-    /// Leaves out `for` and `Accept`, and takes status 200 for the grant. Whatever the first message
-    /// says, it only looks for the token and the lease there.
+    /// Leaves out `for` and `Accept`, and takes status 200 for the grant. It reads only the token
+    /// and the lease from the first message.
     fn hold_by_status(&mut self, lock: &'static str, ttl: &str) -> Option<()> {
         let request = json!({"ttl": ttl, "wait": WAIT}).to_string();
         let line = format!("POST /v1/locks/{lock}");

@@ -4,8 +4,8 @@
 //! lock or key would end with it, while its holder still relies on the lease's deadline.
 //!
 //! Earlier formats let them join. A candidate's lease that has them is *shared*, and one rule
-//! protects it: **no sidecar ends or shortens a shared lease, so it lasts until it expires.** A timed
-//! lock needs no such rule, because each keepalive of its lease is a grant of its own.
+//! protects it: **no sidecar ends or shortens a shared lease, so it lasts until it expires.** A
+//! timed lock needs no such rule, because each keepalive of its lease is a grant of its own.
 
 use quorumd_base::{Feature, mutant};
 
