@@ -392,7 +392,8 @@ impl Campaign<'_> {
         if let Reason::Outdated(_) = reason {
             return ApiError::step_refused(
                 "the token is from before a restore or a recovery: the candidate gets a new one \
-                 when its steps have ended, or after DELETE",
+                 when its steps have ended, or after DELETE. If its lease has a further lock or \
+                 key, release that first",
             );
         }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorumd_base::{LeaseId, Span, limits};
 use quorumd_engine::replica::PromiseState;
-use quorumd_engine::state::{Bind, NewLease, Operation, Outcome, Refusal};
+use quorumd_engine::state::{Bind, Lease, NewLease, Operation, Outcome, Refusal};
 use quorumd_support::os::random_u64;
 use tokio::task::JoinSet;
 
@@ -22,7 +22,7 @@ use crate::api::locks::timed::extend_renewed;
 use crate::api::queues::new_lease::new_lease;
 use crate::api::rights::split::check_not_split;
 use crate::host::RequiredRight;
-use crate::node::Consistency;
+use crate::node::{Consistency, Topic};
 
 /// Maximum number of leases that are renewed at the same time for one stream.
 const RENEWALS_MAX: usize = 1_000;
@@ -157,17 +157,28 @@ async fn renewal(call: Call, id: i64) -> Result<LeaseKeepAliveResponse, Fault> {
     Ok(LeaseKeepAliveResponse { header, ID: id, TTL: ttl })
 }
 
-/// Returns the time to live in seconds, or zero if the lease has ended or takes no keepalives. An
-/// error would end the renewals of all other leases on the stream.
+/// Withholds the response for as long as the lease takes no keepalives. An error would end the
+/// stream of the client's other leases, and a TTL of zero would make it revoke this one.
+async fn until_renewable(call: &Call, lease: LeaseId) {
+    let node = &call.context.node;
+    let mut changes = node.follow(Topic::Lease(lease));
+    while !node.view().machine.lease(lease).is_none_or(Lease::honours_keepalives) {
+        changes.changed().await;
+    }
+}
+
+/// Returns the time to live in seconds, or zero if the lease has ended.
 async fn renew(call: &Call, lease: LeaseId) -> Result<i64, Fault> {
-    if call.context.refuses_keepalive(&call.requester(), lease).await? {
-        return Ok(0);
-    }
-    let promise = call.context.node.keepalive(lease, call.timeout).await;
-    let promise = promise.map_err(|error| Fault::from(error).of_read())?;
-    if call.context.refuses_keepalive(&call.requester(), lease).await? {
-        return Ok(0);
-    }
+    let promise = loop {
+        if call.context.refuses_keepalive(&call.requester(), lease).await? {
+            until_renewable(call, lease).await;
+        }
+        let promise = call.context.node.keepalive(lease, call.timeout).await;
+        let promise = promise.map_err(|error| Fault::from(error).of_read())?;
+        if !call.context.refuses_keepalive(&call.requester(), lease).await? {
+            break promise;
+        }
+    };
     let is_alive = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
 
     let permit = call.permit(vec![RequiredRight::Lease])?;

@@ -93,6 +93,7 @@ async fn release(call: &Call, kind: QueueKind, key: &Bytes) -> Result<(), Fault>
     let Some(record) = node.view().machine.get(key, None)? else { return Ok(()) };
     let token = Token(record.create_revision.get());
     call.context.check_release(&call.requester(), &queue, token).await?;
+    call.context.check_not_shared(&queue, token)?;
     let operation = Operation::Release { queue, token, by: Some(call.client.subject.uid()) };
     call.submit(operation).await.map(drop)
 }

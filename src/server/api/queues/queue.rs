@@ -98,6 +98,9 @@ pub async fn remove_place(
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
     let started = Instant::now();
     context.check_release(&requester, &queue, token).await?;
+    if request.takeover_by().is_none() {
+        context.check_not_shared(&queue, token)?;
+    }
     let timeout = requester.since(started).timeout;
 
     let operation = Operation::Release { queue, token, by: Some(request.subject.uid()) };

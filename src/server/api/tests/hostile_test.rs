@@ -236,6 +236,8 @@ fn damaged_requests_are_answered_or_closed() {
         socket.write_all(sample.as_bytes()).await.unwrap();
         let status = read_status(&mut socket).await;
         assert!(status.is_some_and(|it| it.is_success()), "{sample} got {status:?}");
+        // This releases the lock, for which the damaged request could wait without a response.
+        drop(socket);
 
         let mut bytes = sample.into_bytes();
         mutate(rng, &mut bytes, other.as_bytes());

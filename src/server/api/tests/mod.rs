@@ -8,6 +8,7 @@ mod openapi_test;
 mod permit_test;
 mod quota_test;
 mod samples_test;
+mod sharing_test;
 mod socket_test;
 mod turn_test;
 mod waiter_test;

@@ -12,6 +12,7 @@ use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
 use quorumd_engine::replica::Seed;
 use quorumd_engine::state::{QueueKind, QueueName};
+use quorumd_engine::wire::FORMAT;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
@@ -26,7 +27,7 @@ use crate::peer::join_queue;
 use crate::pki::{Authority, Credentials, GuardedFiles, LiveTls, Validity};
 
 /// Starts a node that is the only member of its cluster.
-async fn cluster_of_one(directory: &Path) -> Node {
+async fn cluster_of_one(directory: &Path, format: u32) -> Node {
     let authority = Authority::create("test").unwrap();
     let issued = authority.issue("n1", Validity::from_now(Duration::from_secs(3_600))).unwrap();
     let now = std::time::SystemTime::now();
@@ -41,7 +42,7 @@ async fn cluster_of_one(directory: &Path) -> Node {
         seeds: BTreeMap::from([("n1".to_owned(), Seed { address, voter: true })]),
         data_dir: directory.join("data"),
         reserve_bytes: 0,
-        replica: quorumd_engine::replica::Options::default(),
+        replica: quorumd_engine::replica::Options { format, ..Default::default() },
     };
     let starting = crate::node::Starting::new(&options.name, &options.cluster_name);
     let node = Node::start(options, listener, tls, join_queue().0, &starting).await.unwrap();
@@ -147,10 +148,14 @@ impl Messages {
 
 impl Server {
     pub(super) async fn start(options: Options) -> Self {
+        Self::start_in_format(options, FORMAT).await
+    }
+
+    pub(super) async fn start_in_format(options: Options, format: u32) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let socket = directory.path().join("s");
         let unix = UnixListener::bind(&socket).unwrap();
-        let node = cluster_of_one(directory.path()).await;
+        let node = cluster_of_one(directory.path(), format).await;
         let (stop, stopped) = oneshot::channel();
         let services = services(&node, directory.path());
         let host = services.host.clone();

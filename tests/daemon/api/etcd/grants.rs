@@ -1,11 +1,15 @@
 //! Tests that etcd clients cannot rely on the lease of a step or a timed lock.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Server;
 use crate::support::harness::{has, test_directory};
 use crate::support::http::{get, post};
 use crate::support::started::Dev;
+
+fn lease_of(entry: &Value) -> String {
+    u64::from_str_radix(entry["lease"].as_str().unwrap(), 16).unwrap().to_string()
+}
 
 #[test]
 fn the_lease_of_a_grant_takes_no_key_or_lock() {
@@ -20,8 +24,7 @@ fn the_lease_of_a_grant_takes_no_key_or_lock() {
     let step = get(&socket, "/v1/elections/e").json()["leader"].take();
     let timed = get(&socket, "/v1/locks/t").json()["holders"][0].take();
 
-    for (entry, is_renewed) in [(step, false), (timed, true)] {
-        let lease = u64::from_str_radix(entry["lease"].as_str().unwrap(), 16).unwrap().to_string();
+    for lease in [&step, &timed].map(lease_of) {
         let put = json!({"key": "k", "lease": lease});
         for (path, request) in [
             ("kv/txn", json!({"success": [{"request_put": put}]})),
@@ -32,9 +35,18 @@ fn the_lease_of_a_grant_takes_no_key_or_lock() {
             let response = etcd.call(path, &request.to_string());
             assert!(response.contains("belongs to a step or a timed lock"), "{path}: {response}");
         }
-
-        // The gateway leaves out a TTL of zero.
-        let renewal = etcd.ok("lease/keepalive", json!({"ID": lease}));
-        assert_eq!(renewal["result"]["TTL"].is_string(), is_renewed, "{renewal}");
     }
+
+    let renewal = etcd.ok("lease/keepalive", json!({"ID": lease_of(&timed)}));
+    assert!(renewal["result"]["TTL"].is_string(), "{renewal}");
+
+    // The keepalive of a step renews nothing, and gets its response when the lease has expired. The
+    // gateway leaves out a TTL of zero.
+    post(&socket, "/v1/lead/short?for=1s&ttl=2s", "").expect(200);
+    let leases = get(&socket, "/v1/kv?prefix=_elections/short/").json();
+    for entry in leases["keys"].as_array().unwrap() {
+        let renewal = etcd.ok("lease/keepalive", json!({"ID": lease_of(entry)}));
+        assert!(renewal["result"]["TTL"].is_null(), "{renewal}");
+    }
+    assert!(get(&socket, "/v1/elections/short").json()["leader"].is_null());
 }
