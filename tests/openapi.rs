@@ -52,7 +52,7 @@ const ANSWERS: &[Root] = roots! {
     JoinView JoinsAnswer
     TokenAnswer TokenView TokensAnswer TxnAnswer WatchEvent WatchMessage LogAnswer
     DiffAnswer JumpsAnswer PrefixLogAnswer
-    ForgetAnswer RevokeLeasesAnswer ReportAnswer ServicesAnswer
+    ForgetAnswer RevokeLeasesAnswer ReportAnswer ServicesAnswer TakeoverAnswer
 };
 
 #[test]

@@ -95,6 +95,9 @@ features! {
     /// A waiter from before a rise or a new epoch holds only with a new token, which the operation
     /// `Requeue` gives it.
     RequeuedWaiters = 9,
+    /// The operations `TakeOverEntry` and `TakeOverLeases` stop the renewals of a lease, instead of
+    /// ending it under its holder.
+    Takeovers = 9,
 }
 
 impl Feature {

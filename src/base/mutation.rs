@@ -344,6 +344,8 @@ mutations! {
     SupervisorNeverKills,
     /// The log is written without a sync (Jepsen on NATS 2.12.1).
     SyncSkipped,
+    /// The keepalives of a host still renew a bound lease that an operator has taken over.
+    TakenOverLeaseRenewed,
     /// A restarted node removes the entries that it does not know to be committed.
     TailForgottenAtRestart,
     /// The candidate that should end a tie waits for a whole election timeout if it loses first.

@@ -50,6 +50,7 @@ mod queue_views;
 mod retry;
 mod services;
 mod stream;
+mod takeover;
 mod tether;
 mod timed;
 mod timing;
@@ -102,5 +103,7 @@ pub use lease::RevokeScope;
 pub use lease::{ElectionWatch, LeaseEvents, WithValidity};
 pub use node::MembersChange;
 pub use stream::Messages;
+#[doc(hidden)]
+pub use takeover::TakeoverTarget;
 pub use timed::{TimedLock, TimedLockOptions};
 pub use watch::{Watch, WatchOptions, WatchStep};

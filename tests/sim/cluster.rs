@@ -63,6 +63,8 @@ pub enum SimEvent {
     Join(usize),
     /// A message arrives.
     Message(Box<Delivery>),
+    /// An operator may take over a lock.
+    Takeover,
     /// A caller of timed locks acts, or its daemon looks at its request again.
     TimedCaller(usize),
     /// The daemons submit the releases of timed locks that are due.
@@ -336,6 +338,7 @@ impl Cluster {
                 self.with_rng(rng, Self::next_fault);
             }
             SimEvent::CandidateExited(host) => _ = self.submit_handovers(host),
+            SimEvent::Takeover => self.takeover_step(),
             SimEvent::TimedReleases => self.release_timed_locks(),
             SimEvent::TimedCaller(caller) => self.timed_step(caller),
             SimEvent::HandOver(host) => self.hand_over(host),

@@ -2,7 +2,8 @@
 //! are kept alive by the client.
 //!
 //! A reported validity is void only when its client releases the lock, closes its connection or
-//! exits, or when the run forces a takeover. `lock_requests.rs` has the daemon's side.
+//! exits, or when somebody else sends `DELETE`, as `--now` does.
+//! `lock_requests.rs` has the daemon's side.
 
 use bytes::Bytes;
 use quorumd_base::{LeaseId, Span, Token};
@@ -200,7 +201,7 @@ impl Cluster {
         self.handle(node, Event::Keepalive { ticket, lease, deadline });
     }
 
-    /// Somebody else releases the client's lock or revokes its lease. The client goes on.
+    /// Somebody else ends the client's lock or its lease with `--now`. The client goes on.
     fn force_takeover(&mut self, client: usize, node: usize, session: &Session) {
         self.oracle.holders.forced(session.lease);
         let (queue, by) = (session.lock.queue.clone(), Some(0));

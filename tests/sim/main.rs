@@ -48,6 +48,7 @@ mod run;
 mod shrink;
 mod slow;
 mod supervisors;
+mod takeovers;
 mod timed_locks;
 mod trace;
 mod upgrades;

@@ -76,6 +76,7 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::StepBeforeFirstWrite, Lean::Steps),
     (Mutation::StepGrantedDuringRelease, Lean::Steps),
     (Mutation::StepGrantedWhileShortening, Lean::Steps),
+    (Mutation::TakenOverLeaseRenewed, Lean::Leases),
     (Mutation::TieLoserWaits, Lean::Failover),
     (Mutation::ExitEndsAllGrants, Lean::Steps),
     (Mutation::TimedLockIgnoresOthers, Lean::Steps),

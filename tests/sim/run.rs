@@ -253,6 +253,7 @@ pub fn run(plan: &Plan, trace: Trace) -> Report {
 }
 
 fn live_to_the_end(cluster: &mut Cluster) {
+    cluster.begin_takeovers();
     let is_slow = cluster.operator.active || cluster.plan.lean == Lean::Supervisors;
     let longer = if is_slow { 3 * SECOND } else { 0 };
     // The lease of a candidate lasts at least three seconds, and several should expire.
@@ -286,6 +287,7 @@ impl Cluster {
         report.count("reads", self.oracle.histories.reads);
         report.count("local reads", self.workload.local_reads);
         report.count("transactions", self.workload.txns);
+        report.count("takeovers", self.workload.takeovers.requested);
         report.count("unknown", self.oracle.histories.unknown);
         report.count("leaders", self.oracle.elections.count());
         report.count("holders", self.oracle.holders.holders);

@@ -221,7 +221,9 @@ impl Cluster {
         let action = process.locks.decide(&mut open.request, &read(&process.view), now);
         match action {
             TimedAction::Grant(token, until) => self.timed_granted(caller, token, until),
-            TimedAction::NotHeld | TimedAction::Outdated => self.give_up_timed(caller),
+            TimedAction::NotHeld | TimedAction::Outdated | TimedAction::TakenOver => {
+                self.give_up_timed(caller)
+            }
             TimedAction::Refuse => {
                 crate::ensure!(!self.candidates.are_slow, "waiter_served", "t{caller} is refused");
                 self.give_up_timed(caller);

@@ -24,6 +24,7 @@ use crate::lockers::Locker;
 use crate::node::Node;
 use crate::restorer::Restorer;
 use crate::run::Lean;
+use crate::takeovers::Takeovers;
 
 /// All clients of one run.
 #[derive(Debug)]
@@ -57,6 +58,7 @@ pub struct Workload {
     pub adopted: u64,
     /// Number of requests of waiters for a new token.
     pub requeued: u64,
+    pub takeovers: Takeovers,
 }
 
 /// A client of the cluster.
@@ -174,6 +176,7 @@ impl Workload {
             txns: 0,
             adopted: 0,
             requeued: 0,
+            takeovers: Takeovers::default(),
         }
     }
 }

@@ -32,6 +32,7 @@ mod reboots;
 mod remark;
 mod service_reports;
 mod services;
+mod takeover;
 mod text;
 mod timed;
 mod tokens;
@@ -86,6 +87,7 @@ pub use services::{
     CandidateState, CandidateView, ServiceFailure, ServiceId, ServiceKind, ServiceProblem,
     ServiceProblemCode, ServiceState, ServiceView, ServicesAnswer,
 };
+pub use takeover::TakeoverAnswer;
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};
 pub use timed::{Timed, TimedLockAnswer};
 pub use tokens::{

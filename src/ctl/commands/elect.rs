@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use quorumd_client::messages::ElectionView;
-use quorumd_client::{CampaignOptions, ElectionMessage, ElectionWatch, Error, Place, WriteOptions};
+use quorumd_client::{
+    CampaignOptions, ElectionMessage, ElectionWatch, Error, Place, TakeoverTarget, WriteOptions,
+};
 use quorumd_supervisor::candidate::pause::Paused;
 use quorumd_supervisor::candidate::queue::entry_line;
 use quorumd_supervisor::candidate::request::HoldRequest;
@@ -16,9 +18,9 @@ use quorumd_support::terminal::{escaped, print_note};
 use super::entries::entry_lines;
 use super::history::history_page;
 use super::pause::note_pause;
+use super::takeover::Takeover;
 use super::watch::command::fail_if_removed;
 use super::work::{Ttl, WorkOptions};
-use crate::confirm::confirm_takeover;
 use crate::output::bytes_of;
 use crate::session::{Session, duration};
 
@@ -68,10 +70,15 @@ pub(crate) struct Elect {
     #[arg(long, requires = "name", conflicts_with_all = ["list", "observe", "resign", "command"])]
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info"])]
     history: bool,
-    /// End the leadership or candidacy with this token, even another user's
+    /// End the leadership or candidacy with this token, even another user's: stop its renewals,
+    /// and wait until the leader has stopped or its lease has expired
     #[arg(long, value_name = "TOKEN", requires = "name")]
     #[arg(conflicts_with_all = ["value", "wait", "ttl", "info", "command"])]
     resign: Option<u64>,
+    /// With --resign, let the next candidate lead at once; only for a leader that is known to be
+    /// dead
+    #[arg(long, requires = "resign")]
+    now: bool,
     /// Do not ask for confirmation of --resign
     #[arg(long, requires = "resign")]
     yes: bool,
@@ -107,13 +114,14 @@ impl Elect {
         }
 
         if let Some(token) = self.resign {
-            if !self.yes {
-                confirm_takeover(&format!("resigning token {token}"))?;
-            }
-            let response =
-                session.client.taking_over().resign(&name, token, &WriteOptions::default()).await?;
-            session.output.print(&response, format!("revision {}", response.revision))?;
-            return Ok(SUCCESS);
+            let takeover = Takeover {
+                target: TakeoverTarget::Election { name: &name, token },
+                action: format!("resigning token {token}"),
+                options: WriteOptions::default(),
+                is_immediate: self.now,
+                is_confirmed: self.yes,
+            };
+            return takeover.run(session).await;
         }
 
         let request = HoldRequest::Election(CampaignOptions {

@@ -7,15 +7,15 @@ use nix::unistd::User;
 use quorumd_base::AgentName;
 use quorumd_client::{
     Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, ReadOptions,
-    RevokeScope,
+    RevokeScope, TakeoverTarget,
 };
 use quorumd_supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
 use quorumd_support::os::millis_since_1970;
-use quorumd_support::terminal::{escaped, print_note};
+use quorumd_support::terminal::escaped;
 
 use super::access::{no_such_rule, uid_of_rule};
 use super::history::{agent_rule, timed_text};
-use crate::confirm::confirm_takeover;
+use super::takeover::Takeover;
 use crate::output::table;
 use crate::session::{Session, WriteArgs, duration};
 
@@ -84,10 +84,14 @@ Examples:
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
+A program may still rely on a lock or a key of the lease. So this command stops the renewals, and
+waits until the lease has ended.
+
 Examples:
   quorumctl lease revoke 1f
+  quorumctl lease revoke 1f --now
   quorumctl lease revoke --user 1000
-  quorumctl lease revoke --user @shop --locks")]
+  quorumctl lease revoke --user @shop --locks --now")]
 pub(crate) struct Revoke {
     /// Lease ID
     #[arg(required_unless_present = "user", conflicts_with_all = ["user", "locks"])]
@@ -100,6 +104,9 @@ pub(crate) struct Revoke {
     /// supervisors and jobs in `quorumctl services`
     #[arg(long, requires = "user")]
     locks: bool,
+    /// Revoke at once; only for your own lease, or for a holder that is known to be dead
+    #[arg(long)]
+    now: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
@@ -134,53 +141,34 @@ impl LeaseCommand {
                 session.output.print(&response, list_table(&response.leases))?;
                 Ok(SUCCESS)
             }
-            Self::Revoke(revoke) => match (revoke.id, &revoke.user) {
-                (Some(id), _) => revoke.one_lease(session, id).await,
-                (None, Some(owner)) => revoke.user_leases(session, owner).await,
-                (None, None) => unreachable!("the command line requires an ID or --user"),
-            },
+            Self::Revoke(revoke) => revoke.run(session).await,
         }
     }
 }
 
 impl Revoke {
-    async fn one_lease(&self, session: &Session, id: HexId) -> Result<u8, Failure> {
-        if !self.yes {
-            confirm_takeover(&format!("revoking lease {id}"))?;
-        }
-        let response =
-            session.client.taking_over().revoke_lease(id, &self.write_args.options()).await?;
-        session.output.print(&response, format!("revision {}", response.revision))?;
-        Ok(SUCCESS)
-    }
-
-    async fn user_leases(&self, session: &Session, owner: &Owner) -> Result<u8, Failure> {
-        let (uid, name) = match owner {
-            Owner::Rule(rule) => {
-                (find_rule(session, rule).await.map_err(Failure::into_read_failure)?, rule.clone())
-            }
-            Owner::User(uid) => (*uid, format!("user {uid}")),
-        };
-
-        // Even without --locks there can be holders, because programs can make locks from keys.
-        if !self.yes {
-            confirm_takeover(&format!("revoking the leases of {name}"))?;
+    async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let mut options = self.write_args.options();
+        if self.user.is_some() {
+            options.timeout.get_or_insert(REVOKE_USER_TIMEOUT);
         }
 
         let scope = if self.locks { RevokeScope::WithLocks } else { RevokeScope::WithoutLocks };
-        let mut options = self.write_args.options();
-        options.timeout.get_or_insert(REVOKE_USER_TIMEOUT);
-        let response = session.client.revoke_user_leases(uid, scope, &options).await?;
+        let (target, action) = match (self.id, self.user) {
+            (Some(id), _) => (TakeoverTarget::Lease(id), format!("revoking lease {id}")),
+            (None, Some(Owner::Rule(rule))) => {
+                let uid = find_rule(session, &rule).await.map_err(Failure::into_read_failure)?;
+                (TakeoverTarget::User { uid, scope }, format!("revoking the leases of {rule}"))
+            }
+            (None, Some(Owner::User(uid))) => {
+                (TakeoverTarget::User { uid, scope }, format!("revoking the leases of user {uid}"))
+            }
+            (None, None) => unreachable!("the command line requires an ID or --user"),
+        };
 
-        let text = format!("revoked {}, kept {}", response.revoked, response.kept);
-        session.output.print(&response, text)?;
-        if response.kept > 0 && !self.locks {
-            print_note(
-                "the leases of locks, elections and barriers were kept: stop their programs, or \
-                 add --locks",
-            );
-        }
-        Ok(SUCCESS)
+        let takeover =
+            Takeover { target, action, options, is_immediate: self.now, is_confirmed: self.yes };
+        takeover.run(session).await
     }
 }
 

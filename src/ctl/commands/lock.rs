@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorumd_client::messages::LockView;
-use quorumd_client::{AcquireOptions, Mode, Place, WriteOptions};
+use quorumd_client::{AcquireOptions, Mode, Place, TakeoverTarget, WriteOptions};
 use quorumd_supervisor::candidate::queue::entry_line;
 use quorumd_supervisor::candidate::request::HoldRequest;
 use quorumd_supervisor::exit::{Failure, SUCCESS};
@@ -21,8 +21,8 @@ use quorumd_support::terminal::{escaped, print_note};
 use super::entries::entry_lines;
 use super::history::{history_page, timed_text, unreleased_note};
 use super::pause::note_pause;
+use super::takeover::Takeover;
 use super::work::{Ttl, WorkOptions};
-use crate::confirm::confirm_takeover;
 use crate::output::bytes_of;
 use crate::session::{Session, duration};
 
@@ -64,11 +64,15 @@ pub(crate) struct Lock {
     #[arg(long, requires = "name", conflicts_with_all = ["list", "command"])]
     #[arg(conflicts_with_all = ["release", "wait", "slots", "shared", "ttl", "info"])]
     history: bool,
-    /// Release the lock that is held with this token, even another user's
+    /// Take the lock from the holder with this token, even another user's: stop its renewals, and
+    /// wait until it has stopped or its lease has expired
     #[arg(long, value_name = "TOKEN", requires = "name")]
     #[arg(conflicts_with_all = ["command"])]
     #[arg(conflicts_with_all = ["wait", "slots", "shared", "ttl", "info"])]
     release: Option<u64>,
+    /// With --release, pass the lock on at once; only for a holder that is known to be dead
+    #[arg(long, requires = "release")]
+    now: bool,
     /// Do not ask for confirmation of --release
     #[arg(long, requires = "release")]
     yes: bool,
@@ -89,14 +93,14 @@ impl Lock {
         }
 
         if let Some(token) = self.release {
-            if !self.yes {
-                confirm_takeover(&format!("releasing token {token}"))?;
-            }
-            let options = WriteOptions::default();
-            let response =
-                session.client.taking_over().release_lock(&name, token, &options).await?;
-            session.output.print(&response, format!("revision {}", response.revision))?;
-            return Ok(SUCCESS);
+            let takeover = Takeover {
+                target: TakeoverTarget::Lock { name: &name, token },
+                action: format!("releasing token {token}"),
+                options: WriteOptions::default(),
+                is_immediate: self.now,
+                is_confirmed: self.yes,
+            };
+            return takeover.run(session).await;
         }
 
         let mode = if self.shared { Mode::Shared } else { Mode::Exclusive };

@@ -23,6 +23,7 @@ pub(super) mod once;
 pub(super) mod pause;
 pub(super) mod reboot;
 pub(super) mod services;
+mod takeover;
 pub(super) mod token;
 pub(super) mod transfer;
 pub(super) mod watch;

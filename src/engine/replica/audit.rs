@@ -105,6 +105,7 @@ pub(super) fn record(
     let uid = uid?;
     let events = applied.events.as_ref().map_or(&[][..], |revision| &revision.events);
     takeovers.retain(|takeover| match command.operation.lease_use() {
+        _ if command.operation.is_takeover() && applied.affected.contains(&takeover.lease) => true,
         LeaseUse::Revoke(_) => applied.leases.contains(&LeaseChange::Ended(takeover.lease)),
         _ => !events.is_empty(),
     });

@@ -241,4 +241,10 @@ pub enum UnavailableReason {
     /// The daemon is stopping.
     #[error("this daemon is stopping")]
     ShuttingDown,
+    /// An operator has taken the lease over. Its holder must not take this for a loss.
+    #[error(
+        "an operator has taken this lease over, so it is not renewed: stop the work before the \
+         lease deadline"
+    )]
+    TakenOver,
 }

@@ -76,6 +76,8 @@ impl Operation {
             | Self::RevokeIdle { .. }
             | Self::Rise { .. }
             | Self::StartEpoch { .. }
+            | Self::TakeOverEntry { .. }
+            | Self::TakeOverLeases { .. }
             | Self::Withdraw { .. } => Delivery::Overtakes,
             Self::End { .. }
             | Self::Forgo { .. }
@@ -91,6 +93,11 @@ impl Operation {
         matches!(self, Self::Jump { .. } | Self::Rise { .. })
     }
 
+    /// Returns true if the operation may stop the renewals of leases, which then end later.
+    pub(crate) fn is_takeover(&self) -> bool {
+        matches!(self, Self::TakeOverEntry { .. } | Self::TakeOverLeases { .. })
+    }
+
     /// Returns what this operation does with leases.
     pub fn lease_use(&self) -> LeaseUse<'_> {
         match self {
@@ -100,14 +107,15 @@ impl Operation {
             | Self::Forgo { queue, token, .. }
             | Self::Lapse { queue, token, .. }
             | Self::Release { queue, token, .. }
+            | Self::TakeOverEntry { queue, token, .. }
             | Self::Withdraw { queue, token } => LeaseUse::Leave(queue, *token),
             Self::Claim(_) => LeaseUse::Claim,
             Self::GrantChosenLease { .. } | Self::GrantLease(_) => LeaseUse::Grant,
             Self::Lead(candidacy) => LeaseUse::Lead(candidacy),
             Self::Put { key, lease: Some(lease), .. } => LeaseUse::Attach(key, *lease),
-            Self::RevokeIdle { leases, .. } | Self::RevokeLeases { leases, by: Some(_) } => {
-                LeaseUse::Revoke(leases)
-            }
+            Self::RevokeIdle { leases, .. }
+            | Self::RevokeLeases { leases, by: Some(_) }
+            | Self::TakeOverLeases { leases, .. } => LeaseUse::Revoke(leases),
             Self::RevokeWithCause { lease, .. } => LeaseUse::Revoke(slice::from_ref(lease)),
             Self::Txn(txn) => LeaseUse::Txn(txn),
             Self::AbortRestore { .. }

@@ -337,6 +337,26 @@ pub enum Operation {
         /// The numbers with which the store continues. `None` in format 1, which keeps them.
         start: Option<EpochStart>,
     },
+    /// Give the lease of a queue entry no more time: see `takeover.rs`. An entry on which no work
+    /// can rely is released at once. Format 9.
+    TakeOverEntry {
+        /// The lock or election.
+        queue: QueueName,
+        /// The token of the queue entry.
+        token: Token,
+        /// The user who sent the request.
+        by: u32,
+    },
+    /// Give these leases no more time. Those on which no work can rely end at once, in parts as for
+    /// `RevokeLeases`. Format 9.
+    TakeOverLeases {
+        /// The leases. Those that no longer exist are skipped, unless only one is named.
+        leases: Vec<LeaseId>,
+        /// The user who sent the request.
+        by: u32,
+        /// True if the leases that are in a queue are skipped, as for `RevokeIdle`.
+        spares_queues: bool,
+    },
     /// Compare keys, then run one of two lists of operations, in one revision.
     Txn(Txn),
     /// Leave a queue because the request that waited there has ended. The entry stays if a repeated

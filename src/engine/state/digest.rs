@@ -263,6 +263,10 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         Some(token) => hash.tag(7).word(token.get()),
         None => hash,
     };
+    let hash = match lease.taken_over_by {
+        Some(by) => hash.tag(9).word(by.node.get()).word(u64::from(by.uid)),
+        None => hash,
+    };
     let hash = match lease.last_claim {
         Some(claim) => hash
             .tag(2)

@@ -43,6 +43,8 @@ pub(super) fn fingerprint(command: &Command) -> u32 {
         Operation::RevokeWithCause { lease, .. } => kind(8).lease(Some(*lease)),
         Operation::Txn(txn) => transaction(kind(9), txn),
         Operation::FinishRestore { keys, .. } => kind(10).word(*keys),
+        Operation::TakeOverEntry { queue, token, .. } => kind(11).queue(queue).word(token.get()),
+        Operation::TakeOverLeases { leases, .. } => kind(12).lease(leases.last().copied()),
         // Its key is a tombstone, which an empty transaction stores if there is nothing to end.
         Operation::End { .. } => transaction(kind(9), &Txn::default()),
         // These never carry an idempotency key.

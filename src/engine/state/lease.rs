@@ -516,7 +516,9 @@ impl StateMachine {
         leases: &[LeaseId],
         effects: &mut Effects,
     ) -> Outcome {
-        let may_adopt = |lease: &Lease| lease.node == request.node && lease.boot <= request.boot;
+        let may_adopt = |lease: &Lease| {
+            lease.node == request.node && lease.boot <= request.boot && !lease.is_taken_over()
+        };
         let found: BTreeSet<LeaseId> = leases
             .iter()
             .copied()
@@ -621,6 +623,7 @@ fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
         owned_by_place: false,
         is_timed: false,
         requeued_as: None,
+        taken_over_by: None,
         idempotency: None,
         last_claim: None,
         owner: None,

@@ -24,7 +24,7 @@ use super::queue::history::{EndCause, EndReason, Holds};
 use super::usage::QueueUsage;
 use super::{
     Applied, Author, Command, Event, Gap, LeaseChange, Meta, Operation, Outcome, QueueName,
-    Refusal, RevisionEvents, Stamp, UnsavedRows,
+    Refusal, RevisionEvents, Stamp, TakenOverBy, UnsavedRows,
 };
 
 /// The replicated state of a cluster at one applied index.
@@ -295,6 +295,14 @@ impl StateMachine {
             }
             Operation::Rise { revision } => self.rise(*revision),
             Operation::StartEpoch { start } => self.start_epoch(*start, effects),
+            Operation::TakeOverEntry { queue, token, by } => {
+                let by = TakenOverBy { node: command.owner().node, uid: *by };
+                self.take_over_entry(queue, *token, by, effects)
+            }
+            Operation::TakeOverLeases { leases, by, spares_queues } => {
+                let by = TakenOverBy { node: command.owner().node, uid: *by };
+                self.take_over_leases(leases, by, *spares_queues, effects)
+            }
             Operation::Txn(txn) => self.txn(txn, effects),
             Operation::Withdraw { queue, token } => self.withdraw(request, queue, *token, effects),
         }

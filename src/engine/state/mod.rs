@@ -76,6 +76,7 @@ mod restore;
 mod restore_test;
 mod rise;
 mod rows;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod unsaved;
@@ -114,5 +115,6 @@ pub use queue::timed::{LastClaim, TimedEnd};
 pub use records::{Lease, LeaseKind, QueueEntry, QueueView, Record};
 pub use restore::{RestoreError, Restorer};
 pub use rows::{Meta, Row, RowChange, RowKey};
+pub use takeover::TakenOverBy;
 pub use unsaved::UnsavedRows;
 pub use usage::{UserTotals, stored_bytes};

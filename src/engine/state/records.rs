@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorumd_base::{Boot, LeaseId, NodeId, Revision, SERVICE_REPORT_PREFIX, Span, Token};
 
-use super::{Bind, IdempotencyKey, LastClaim, Mode, Owner, QueueName};
+use super::{Bind, IdempotencyKey, LastClaim, Mode, Owner, QueueName, TakenOverBy};
 
 /// A key with its value at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,6 +62,8 @@ pub struct Lease {
     pub owner: Option<Box<Owner>>,
     /// The new token of a candidate that was requeued while its lease had other locks. Format 9.
     pub requeued_as: Option<Token>,
+    /// Who has taken the lease over, after which it gets no more time. Format 9.
+    pub taken_over_by: Option<TakenOverBy>,
     /// Identifies the process of a `Bind::Process` lease to the host. Without it the lease ends
     /// with the boot of the node, as if it were bound to a connection. With `Bind::None`, it
     /// identifies a [candidate](Self::candidate).

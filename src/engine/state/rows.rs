@@ -211,6 +211,7 @@ pub(super) fn lease_row(lease: &Lease) -> Row {
         owned_by_place: lease.owned_by_place,
         is_timed: lease.is_timed,
         requeued_as: lease.requeued_as,
+        taken_over_by: lease.taken_over_by,
         idempotency: lease.idempotency.clone(),
         last_claim: lease.last_claim,
         owner: lease.owner.clone(),

@@ -169,6 +169,8 @@ one_of! {
         61 End { 1 queue, 2 token, 3 generation, 4 reason },
         70 Rise { 1 revision },
         71 Requeue { 1 queue, 2 lease },
+        72 TakeOverEntry { 1 queue, 2 token, 3 by },
+        73 TakeOverLeases { 1 leases: 0..=limits::LEASES_MAX, 2 by, 3 spares_queues },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {

@@ -13,7 +13,7 @@ use super::seal::{open, seal};
 use super::values::{Fixed, Number, check_length};
 use crate::state::{
     Author, Cause, EndReason, Gap, Hold, HoldEnd, IdempotencyKey, LastClaim, Lease, Meta,
-    PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey,
+    PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, TakenOverBy,
 };
 
 const ROW_VERSION: u8 = 1;
@@ -231,8 +231,10 @@ message! {
         14 last_claim,
         15 owner,
         16 requeued_as,
+        17 taken_over_by,
         _ keys,
     }
+    TakenOverBy { 1 node, 2 uid }
     Meta {
         1 applied_index,
         2 applied_term,

@@ -429,6 +429,7 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
                 owned_by_place: rng.chance(1, 2),
                 is_timed: false,
                 requeued_as: None,
+                taken_over_by: None,
                 idempotency: None,
                 last_claim: None,
                 owner: None,

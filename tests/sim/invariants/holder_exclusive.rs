@@ -18,7 +18,7 @@ pub struct HolderExclusive {
     /// True time until which each lease was promised to be valid, in microseconds.
     until: BTreeMap<LeaseId, u64>,
     ended: BTreeSet<LeaseId>,
-    /// The leases of which somebody has forced a takeover.
+    /// The leases that somebody else has ended with `--now`, or with a `DELETE`.
     forced: BTreeSet<LeaseId>,
     /// When each queue entry was first known to hold (`Some(true)`) or to be gone (`None`).
     changed: BTreeMap<(Token, Option<bool>), u64>,
@@ -96,7 +96,7 @@ impl HolderExclusive {
         );
     }
 
-    /// Notes that somebody forces a takeover, which voids what is reported about the lease.
+    /// Notes that somebody uses `--now`, which voids what is reported about the lease.
     pub fn forced(&mut self, lease: LeaseId) {
         self.forced.insert(lease);
         self.forget_promise(lease);

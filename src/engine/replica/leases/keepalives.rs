@@ -7,6 +7,9 @@
 //! node had not applied (`entries.rs`). The renewal of that lease counts only after this node
 //! has applied them. Until then the node sends no keepalive for it, so that the lease expires if
 //! the node stays behind, whatever the reason. Other leases go on.
+//!
+//! A takeover is such an entry (`state/takeover.rs`). A node that has applied it never renews the
+//! lease again, so the lease expires by the usual rules, and its holder sees only a partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +18,7 @@ use quorumd_base::{Boot, Index, Instant, LeaseId, Span, limits, mutant};
 use crate::replica::requests::callers::Callers;
 use crate::replica::requests::first_number;
 use crate::replica::{Promises, Ticket};
+use crate::state::Lease;
 use crate::wire::{KeepaliveAnswer, KeepaliveRequest};
 
 /// Keepalives that this node must send, those that wait for a response, and those that wait for
@@ -39,6 +43,8 @@ pub(crate) struct Keepalives {
     /// The confirmed renewals, by the entry that must be applied first.
     confirmed: BTreeMap<Index, Vec<Renewal>>,
     behind: BTreeMap<LeaseId, Index>,
+    /// The leases that were taken over since this node started, each with its host lease.
+    taken_over: BTreeMap<LeaseId, Option<LeaseId>>,
     contexts_used: u64,
 }
 
@@ -110,6 +116,25 @@ impl Keepalives {
     /// Returns this node's host lease while it is alive.
     pub(crate) fn host(&self) -> Option<LeaseId> {
         self.host
+    }
+
+    /// Stops renewing a lease if it was taken over.
+    pub(crate) fn lease_changed(&mut self, lease: &Lease) {
+        mutant!(TakenOverLeaseRenewed, return);
+        if lease.is_taken_over() {
+            self.taken_over.insert(lease.id, lease.parent);
+        }
+    }
+
+    /// Forgets a lease that has ended. A caller may choose its id again.
+    pub(crate) fn lease_ended(&mut self, lease: LeaseId) {
+        self.taken_over.remove(&lease);
+    }
+
+    /// Continues with the leases of a snapshot.
+    pub(crate) fn install<'a>(&mut self, leases: impl Iterator<Item = &'a Lease>) {
+        self.taken_over.clear();
+        leases.for_each(|lease| self.lease_changed(lease));
     }
 
     /// Moves the next keepalive forward if the shortest time to live of the host's children
@@ -190,9 +215,11 @@ impl Keepalives {
             }
         }
 
-        // A lease that waits for an entry, or is lost, must be able to expire.
+        // A lease that waits for an entry, is lost or was taken over must be able to expire.
         let must_wait = |&mut (_, lease): &mut (Ticket, LeaseId)| {
-            self.behind.contains_key(&lease) || promises.is_lost(lease)
+            self.behind.contains_key(&lease)
+                || promises.is_lost(lease)
+                || self.taken_over.contains_key(&lease)
         };
         self.held_back.extend(self.queued.extract_if(.., must_wait));
 
@@ -205,9 +232,14 @@ impl Keepalives {
             self.ages_requested = Some(now);
         }
 
-        // Renewing the host lease must not renew the children that wait for an entry or are lost.
+        // Renewing the host lease must not renew such children either.
         let except = match host {
-            Some(_) => self.behind.keys().copied().chain(promises.lost()).collect(),
+            Some(_) => {
+                let taken_over = self.taken_over.iter().filter(|&(_, &parent)| parent == host);
+                let taken_over = taken_over.map(|(&lease, _)| lease);
+                let stopped = BTreeSet::from_iter(promises.lost().chain(taken_over));
+                self.behind.keys().copied().chain(stopped).collect()
+            }
             None => Vec::new(),
         };
 

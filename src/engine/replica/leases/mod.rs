@@ -40,6 +40,8 @@ pub(super) mod step_terms;
 pub(super) mod steps;
 #[cfg(test)]
 mod steps_test;
+#[cfg(test)]
+mod takeover_test;
 pub(super) mod time_left;
 pub(super) mod timed;
 pub(super) mod waiter;
@@ -59,12 +61,15 @@ use crate::replica::leases::keepalives::{Renewal, SenderState};
 use crate::replica::leases::latency::RenewalLatency;
 use crate::replica::leases::renewal_times::RenewalTimes;
 use crate::replica::requests::admission::ReceivedKeepalive;
-use crate::replica::{PromiseState, Replica, Ticket, View};
+use crate::replica::{PromiseState, Replica, RequestError, Ticket, UnavailableReason, View};
 use crate::state::{
-    Applied, Bind, LeaseChange, Operation, Outcome, QueueName, Refusal, StateMachine,
+    Applied, Bind, Lease, LeaseChange, Operation, Outcome, QueueName, Refusal, StateMachine,
     parse_queue_key,
 };
 use crate::wire::{KeepaliveAnswer, KeepaliveRequest, PeerMessage};
+
+/// The response to a keepalive for a lease that was taken over.
+const TAKEN_OVER: RequestError = RequestError::Unavailable(UnavailableReason::TakenOver);
 
 /// What each node remembers about all leases, in case it becomes the leader.
 #[derive(Debug)]
@@ -144,6 +149,7 @@ impl Replica {
                     let parent = timed.and_then(|timed| timed.parent);
                     self.leases.entries.note(id, parent, index, Effect::Ended);
                     self.leases.times.end(id);
+                    self.keepalives.lease_ended(id);
                     if let Some(expiry) = &mut self.expiry {
                         expiry.end(id);
                     }
@@ -160,6 +166,7 @@ impl Replica {
 
         for lease in applied.affected.iter().filter_map(|&id| view.machine.lease(id)) {
             self.leases.entries.note(lease.id, lease.parent, index, Effect::Changed);
+            self.keepalives.lease_changed(lease);
         }
         self.published.leases.extend(applied.leases.iter().copied());
     }
@@ -183,7 +190,10 @@ impl Replica {
                 && promise.is_none_or(|promise| promise.state == PromiseState::Lost)
         };
         let unblocked = self.view().check_not_blocked();
-        if is_refused {
+        let is_taken_over = self.view().machine.lease(lease).is_some_and(Lease::is_taken_over);
+        if is_taken_over {
+            self.respond(ticket, Err(TAKEN_OVER));
+        } else if is_refused {
             self.respond(ticket, Ok(Refusal::LeaseNotFound { lease }.into()));
         } else if let Err(error) = unblocked {
             self.respond(ticket, Err(error));
@@ -321,14 +331,15 @@ impl Replica {
         for renewal in renewals {
             mutant!(PromiseFromAnswer, let renewal = Renewal { sent: now, ..renewal });
             let outcome = match machine.lease(renewal.lease) {
+                Some(lease) if lease.is_taken_over() => Err(TAKEN_OVER),
                 Some(lease) => {
                     self.published.promises.extend(promises.renew(lease, &renewal));
-                    Outcome::Done { revision: machine.revision() }
+                    Ok(Outcome::Done { revision: machine.revision() })
                 }
-                None => Refusal::LeaseNotFound { lease: renewal.lease }.into(),
+                None => Ok(Refusal::LeaseNotFound { lease: renewal.lease }.into()),
             };
             for ticket in renewal.callers {
-                self.respond(ticket, Ok(outcome.clone()));
+                self.respond(ticket, outcome.clone());
             }
         }
     }

@@ -261,7 +261,7 @@ impl View {
             let promise = self.promises.promise(lease.id, now);
             let has_deadline = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
             let is_short = lease.waits_for_restart() && lease.kind() != LeaseKind::Candidate;
-            has_deadline && lease.node == node && is_short
+            has_deadline && lease.node == node && is_short && !lease.is_taken_over()
         })
     }
 }

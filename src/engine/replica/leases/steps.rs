@@ -52,6 +52,7 @@ pub enum StepAction {
     /// Respond that another candidate leads. The caller waits with this lease and token.
     Refuse(LeaseId, Token),
     /// Respond that the candidate needs a new token, which it gets when its steps end at this time.
+    /// Its token is from an earlier epoch, or an operator has taken it over.
     Outdated(Instant),
     /// Respond that the candidate has left, because this request has arrived after its `DELETE`.
     Left,
@@ -88,7 +89,7 @@ impl StepRequest {
         if machine.may_renew_token(queue, token) {
             return claim(lease.ttl);
         }
-        if machine.is_outdated(token) {
+        if machine.is_outdated(token) || lease.is_taken_over() {
             return StepAction::Outdated(now);
         }
         if machine.needs_token_for_claim(lease, token)
@@ -107,7 +108,7 @@ impl StepRequest {
             return claim(candidacy.ttl);
         }
 
-        // An earlier renewal might cover the step, but would hide a forced takeover.
+        // An earlier renewal might cover the step, but would hide a takeover.
         let deadline = view.promises.deadline_if_renewed_since(lease.id, self.arrived);
         if machine.is_waiting(queue, token) {
             return match deadline {
@@ -376,7 +377,7 @@ impl Steps {
         }
 
         // A leader whose next request renews its token has the usual time between two steps.
-        let is_outdated = machine.is_outdated(candidate.token);
+        let is_outdated = machine.is_outdated(candidate.token) || candidate.lease.is_taken_over();
         let keeps_turn =
             record.end() <= Some(now) && machine.may_renew_token(&candidate.queue, candidate.token);
         let departure = match obstacle {

@@ -92,6 +92,8 @@ impl Demand {
             | Operation::RevokeWithCause { .. }
             | Operation::Rise { .. }
             | Operation::StartEpoch { .. }
+            | Operation::TakeOverEntry { .. }
+            | Operation::TakeOverLeases { .. }
             | Operation::Withdraw { .. } => {}
         }
         demand

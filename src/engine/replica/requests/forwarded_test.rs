@@ -69,7 +69,8 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         }
         Operation::AdoptLeases { leases: named }
         | Operation::RevokeIdle { leases: named, .. }
-        | Operation::RevokeLeases { leases: named, .. } => {
+        | Operation::RevokeLeases { leases: named, .. }
+        | Operation::TakeOverLeases { leases: named, .. } => {
             named.extend([lease, lease]);
         }
         Operation::BindLease { lease: named, .. }
@@ -86,6 +87,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         | Operation::End { queue: named, token, .. }
         | Operation::Lapse { queue: named, token, .. }
         | Operation::Forgo { queue: named, token, .. }
+        | Operation::TakeOverEntry { queue: named, token, .. }
         | Operation::Withdraw { queue: named, token }
         | Operation::Release { queue: named, token, .. } => (*named, *token) = (queue, at),
         Operation::Txn(txn) => {

@@ -453,7 +453,8 @@ fn is_batch(operation: &Operation) -> bool {
     let leases = match operation {
         Operation::AdoptLeases { leases }
         | Operation::RevokeIdle { leases, .. }
-        | Operation::RevokeLeases { leases, .. } => leases.len(),
+        | Operation::RevokeLeases { leases, .. }
+        | Operation::TakeOverLeases { leases, .. } => leases.len(),
         Operation::ExpireLeases { leases, .. } => leases.len(),
         _ => 0,
     };

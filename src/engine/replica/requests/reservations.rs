@@ -250,6 +250,7 @@ fn needed_permissions(
         | Operation::Forgo { queue: name, token, .. }
         | Operation::Lapse { queue: name, token, .. }
         | Operation::Release { queue: name, token, .. }
+        | Operation::TakeOverEntry { queue: name, token, .. }
         | Operation::Withdraw { queue: name, token } => {
             let mut permissions = revoked(origin, operation, machine);
             // A name may be reserved for others while a caller waits or holds. If its node could
@@ -266,7 +267,8 @@ fn needed_permissions(
         }
         Operation::RevokeIdle { .. }
         | Operation::RevokeLeases { .. }
-        | Operation::RevokeWithCause { .. } => revoked(origin, operation, machine),
+        | Operation::RevokeWithCause { .. }
+        | Operation::TakeOverLeases { .. } => revoked(origin, operation, machine),
         Operation::Txn(txn) => written(txn),
     }
 }
@@ -277,6 +279,9 @@ pub(super) fn leases_ended_by<'a>(
     machine: &'a StateMachine,
 ) -> &'a [LeaseId] {
     match operation.lease_use() {
+        LeaseUse::Leave(queue, token) if operation.is_takeover() => {
+            machine.entry_lease(queue, token).map_or(&[], |it| slice::from_ref(&it.id))
+        }
         LeaseUse::Leave(queue, token) => {
             machine.lease_ending_with(queue, token).map_or(&[], |it| slice::from_ref(&it.id))
         }

@@ -279,6 +279,7 @@ impl Replica {
         let mut view = write_lock(&shared);
         let View { machine, promises, claims, .. } = &mut *view;
         claims.assume_unseen(machine, now);
+        self.keepalives.install(machine.leases());
 
         let before: BTreeSet<LeaseId> = former.leases().map(|lease| lease.id).collect();
         let own = (self.node, self.boot);

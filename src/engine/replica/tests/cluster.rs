@@ -583,6 +583,7 @@ pub(crate) fn lease_record(id: u64, ttl: Span, bind: Bind, parent: Option<u64>) 
         owned_by_place: false,
         is_timed: false,
         requeued_as: None,
+        taken_over_by: None,
         idempotency: None,
         last_claim: None,
         owner: None,

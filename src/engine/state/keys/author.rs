@@ -42,9 +42,10 @@ impl Author {
             Operation::Release { by, .. } | Operation::RevokeLeases { by, .. } => {
                 (Cause::LeaseEnded, by)
             }
-            Operation::RevokeIdle { by, .. } | Operation::RevokeWithCause { by, .. } => {
-                (Cause::LeaseEnded, Some(by))
-            }
+            Operation::RevokeIdle { by, .. }
+            | Operation::RevokeWithCause { by, .. }
+            | Operation::TakeOverEntry { by, .. }
+            | Operation::TakeOverLeases { by, .. } => (Cause::LeaseEnded, Some(by)),
             Operation::AdoptLeases { .. }
             | Operation::CancelWait { .. }
             | Operation::Claim(_)

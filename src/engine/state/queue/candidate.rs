@@ -124,7 +124,8 @@ impl StateMachine {
         let is_prepared = self.lease(lease).is_some_and(|lease| lease.covers_steps(candidacy.ttl));
         mutant!(ShortStepShortensLease, let is_prepared = false);
         let needs_token = self.lease(lease).is_some_and(|it| self.needs_token_for_claim(it, token));
-        if !is_prepared && !needs_token && !self.is_waiting(&queue, token) {
+        let is_taken_over = self.lease(lease).is_some_and(Lease::is_taken_over);
+        if !is_prepared && !needs_token && !is_taken_over && !self.is_waiting(&queue, token) {
             // No step relies on the lease of a waiter, which may be longer than the leader wants.
             let may_shorten = Feature::CandidateTtls.is_in(self.format);
             let earlier = self.lease(lease).filter(|it| !(may_shorten && it.awaits_first_step()));

@@ -48,6 +48,7 @@ impl StateMachine {
         let is_claimable = |lease: &&Lease| {
             lease.generation == generation
                 && lease.kind().is_claimed()
+                && !lease.is_taken_over()
                 && !self.has_given_up(lease.uid, host, owner)
                 && !self.needs_token_for_claim(lease, token)
         };

@@ -11,7 +11,8 @@ use quorumd_base::{Feature, LeaseId, NodeId, Token, WallMillis, limits};
 use crate::state::digest::hold_hash;
 use crate::state::machine::Effects;
 use crate::state::{
-    Author, Bind, Cause, Command, Lease, Operation, QueueKind, QueueName, Row, RowKey, StateMachine,
+    Author, Bind, Cause, Command, Lease, Operation, QueueKind, QueueName, Row, RowKey,
+    StateMachine, TakenOverBy,
 };
 
 /// A holder record: the period during which one queue entry held a lock or led an election.
@@ -52,7 +53,8 @@ pub struct HoldEnd {
 /// The reason why a holder has lost or released the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndReason {
-    /// Another user, or a user on another node, has ended the lease or released the queue entry.
+    /// A user has taken the lease over. Or another user, or a user on another node, has ended the
+    /// lease or released the queue entry.
     Revoked {
         /// The node that received the request.
         node: NodeId,
@@ -99,6 +101,10 @@ impl EndCause {
     }
 
     fn reason(self, lease: &Lease) -> EndReason {
+        // However a lease ends after a takeover, the takeover is the reason.
+        if let Some(TakenOverBy { node, uid }) = lease.taken_over_by {
+            return EndReason::Revoked { node, uid };
+        }
         match self {
             Self::Boot => EndReason::NodeRestarted,
             Self::Exit => EndReason::Exited,

@@ -130,11 +130,14 @@ impl StateMachine {
         Some(())
     }
 
-    /// A forced takeover may have followed the request. A bound lease would end with its host's.
+    /// A takeover may have followed the request. A bound lease would end with its host's.
     fn can_pin(&self, election: &Bytes, lease: LeaseId) -> bool {
         let queue = QueueName { kind: QueueKind::Election, name: election.clone() };
         self.holders(&queue).iter().any(|holder| holder.lease == lease)
-            && self.leases.find(lease).is_some_and(|lease| lease.bind == Bind::None)
+            && self
+                .leases
+                .find(lease)
+                .is_some_and(|it| it.bind == Bind::None && !it.is_taken_over())
     }
 }
 

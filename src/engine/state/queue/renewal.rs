@@ -20,6 +20,7 @@ impl StateMachine {
         let has_led = |lease: &Lease| {
             lease.candidate().is_some()
                 && !lease.awaits_first_step()
+                && !lease.is_taken_over()
                 && lease.keys.iter().filter_map(|key| parse_queue_key(key)).count() == 1
         };
         // Clients join again after the loss of their lease, but not of their queue entry alone.

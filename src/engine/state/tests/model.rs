@@ -231,6 +231,8 @@ impl Model {
             | Operation::Manage(_)
             | Operation::RevokeIdle { .. }
             | Operation::RevokeWithCause { .. }
+            | Operation::TakeOverEntry { .. }
+            | Operation::TakeOverLeases { .. }
             | Operation::Withdraw { .. } => unreachable!("scripts and the simulator cover it"),
             Operation::RevokeLeases { leases, .. } => self.revoke(leases)?,
             Operation::Txn(txn) => self.txn(txn)?,

@@ -207,6 +207,16 @@ impl Runner {
                 queue: queue_name(args)?,
                 lease: lease_id(&next::<String>(args)?)?,
             },
+            "take" => Operation::TakeOverEntry {
+                by: take(args, "by")?.unwrap_or(0),
+                queue: queue_name(args)?,
+                token: Token(next(args)?),
+            },
+            "take_leases" | "take_idle" => Operation::TakeOverLeases {
+                by: take(args, "by")?.unwrap_or(0),
+                leases: leases(args)?,
+                spares_queues: name == "take_idle",
+            },
             "release" => Operation::Release {
                 by: take(args, "by")?,
                 queue: queue_name(args)?,

@@ -391,8 +391,8 @@ impl Campaign<'_> {
         }
         if let Reason::Outdated(_) = reason {
             return ApiError::step_refused(
-                "the token is from before a restore or a recovery: the candidate gets a new one \
-                 when its steps have ended, or after DELETE",
+                "the token is from before a restore or a recovery, or an operator has taken it \
+                 over: the candidate gets a new one when its steps have ended, or after DELETE",
             );
         }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorumd_base::{LeaseId, Span, limits};
-use quorumd_engine::replica::PromiseState;
-use quorumd_engine::state::{Bind, NewLease, Operation, Outcome, Refusal};
+use quorumd_engine::replica::{Promise, PromiseState, RequestError, UnavailableReason};
+use quorumd_engine::state::{Bind, Lease, NewLease, Operation, Outcome, Refusal};
 use quorumd_support::os::random_u64;
 use tokio::task::JoinSet;
 
@@ -22,7 +22,7 @@ use crate::api::locks::timed::extend_renewed;
 use crate::api::queues::new_lease::new_lease;
 use crate::api::rights::split::check_not_split;
 use crate::host::RequiredRight;
-use crate::node::Consistency;
+use crate::node::{Consistency, Topic};
 
 /// Maximum number of leases that are renewed at the same time for one stream.
 const RENEWALS_MAX: usize = 1_000;
@@ -114,13 +114,15 @@ pub(super) async fn keep_alive(
     tokio::pin!(must_end, leader_lost);
 
     let mut renewals = JoinSet::new();
+    // These can take a whole time to live, so they must not keep other leases from being renewed.
+    let mut takeovers = JoinSet::new();
     // The number of requests for each lease that is being renewed.
     let mut pending: BTreeMap<i64, usize> = BTreeMap::new();
     let mut has_requests = true;
 
-    while has_requests || !renewals.is_empty() {
-        tokio::select! {
-            request = requests.next(), if has_requests && pending.len() < RENEWALS_MAX => {
+    while has_requests || !pending.is_empty() {
+        let response = tokio::select! {
+            request = requests.next(), if has_requests && renewals.len() < RENEWALS_MAX => {
                 let Some(LeaseKeepAliveRequest { ID }) = request? else {
                     has_requests = false;
                     continue;
@@ -130,37 +132,66 @@ pub(super) async fn keep_alive(
                 if *count == 1 {
                     renewals.spawn(renewal(call.clone(), ID));
                 }
+                continue;
             }
-            Some(Ok(response)) = renewals.join_next() => {
-                let response: LeaseKeepAliveResponse = response?;
-                for _ in 0..pending.remove(&response.ID).unwrap_or(0) {
-                    if responses.send(response.clone()).await.is_err() {
-                        return Ok(());
-                    }
+            Some(Ok(renewal)) = renewals.join_next() => match renewal? {
+                Renewal::Decided(response) => response,
+                Renewal::TakenOver(id) => {
+                    takeovers.spawn(until_ended(call.clone(), id));
+                    continue;
                 }
-            }
+            },
+            Some(Ok(response)) = takeovers.join_next() => response,
             () = &mut leader_lost => return Err(NO_LEADER),
             () = &mut must_end => return Err(call.context.ending(&permit).0.into()),
+        };
+
+        for _ in 0..pending.remove(&response.ID).unwrap_or(0) {
+            if responses.send(response.clone()).await.is_err() {
+                return Ok(());
+            }
         }
     }
     Ok(())
 }
 
-async fn renewal(call: Call, id: i64) -> Result<LeaseKeepAliveResponse, Fault> {
+/// What has become of a keepalive.
+enum Renewal {
+    Decided(LeaseKeepAliveResponse),
+    /// The client gets no response while the lease exists, as in a partition. An error would end
+    /// the stream of its other leases, and a TTL of zero would make it revoke this one.
+    TakenOver(i64),
+}
+
+async fn renewal(call: Call, id: i64) -> Result<Renewal, Fault> {
     // The header must not be newer than the renewal.
     let header = Some(call.current());
     let ttl = match own_lease(&call, id).await {
-        Ok(lease) => renew(&call, lease).await?,
+        Ok(lease) => match call.context.node.keepalive(lease, call.timeout).await {
+            Ok(promise) => renewed_ttl(&call, lease, promise).await?,
+            Err(RequestError::Unavailable(UnavailableReason::TakenOver)) => {
+                return Ok(Renewal::TakenOver(id));
+            }
+            Err(error) => return Err(Fault::from(error).of_read()),
+        },
         Err(fault) if fault == LEASE_NOT_FOUND => 0,
         Err(fault) => return Err(fault.of_read()),
     };
-    Ok(LeaseKeepAliveResponse { header, ID: id, TTL: ttl })
+    Ok(Renewal::Decided(LeaseKeepAliveResponse { header, ID: id, TTL: ttl }))
 }
 
-/// Returns the time to live in seconds, or zero if the lease has ended.
-async fn renew(call: &Call, lease: LeaseId) -> Result<i64, Fault> {
-    let promise = call.context.node.keepalive(lease, call.timeout).await;
-    let promise = promise.map_err(|error| Fault::from(error).of_read())?;
+/// Returns the response for a lease that was taken over, once that lease has ended.
+async fn until_ended(call: Call, id: i64) -> LeaseKeepAliveResponse {
+    let (node, lease) = (&call.context.node, lease_id(id));
+    let mut changes = node.follow(Topic::Lease(lease));
+    while node.view().machine.lease(lease).is_some_and(Lease::is_taken_over) {
+        changes.changed().await;
+    }
+    LeaseKeepAliveResponse { header: Some(call.current()), ID: id, TTL: 0 }
+}
+
+/// Returns the time to live in seconds after a keepalive, or zero if the lease has ended.
+async fn renewed_ttl(call: &Call, lease: LeaseId, promise: Option<Promise>) -> Result<i64, Fault> {
     let is_alive = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
 
     let permit = call.permit(vec![RequiredRight::Lease])?;

@@ -172,11 +172,7 @@ pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
     context.check_revocation(&requester, lease).await?;
     let timeout = requester.since(started).timeout;
 
-    let bind = context.node.view().machine.lease(lease).map(|lease| lease.bind);
-    if bind.is_some_and(Bind::is_of_daemon) {
-        let detail = "this is the lease of a whole host, and ends with its daemon";
-        return Err(ApiError::forbidden(detail));
-    }
+    refuse_host_lease(context, lease)?;
     let by = request.subject.uid();
     let has_cause = has_failed || !cause.is_empty();
     let operation = if has_cause {
@@ -194,6 +190,16 @@ pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         }
         other => Err(idempotency_conflict(&other)),
     }
+}
+
+/// Refuses to end a lease that belongs to a daemon itself.
+pub(super) fn refuse_host_lease(context: &Context, lease: LeaseId) -> Result<(), ApiError> {
+    let bind = context.node.view().machine.lease(lease).map(|lease| lease.bind);
+    if bind.is_some_and(Bind::is_of_daemon) {
+        let detail = "this is the lease of a whole host, and ends with its daemon";
+        return Err(ApiError::forbidden(detail));
+    }
+    Ok(())
 }
 
 /// `GET /v1/leases/{id}/events`

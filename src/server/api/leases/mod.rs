@@ -4,4 +4,5 @@
 
 pub(super) mod lease;
 pub(super) mod lease_list;
+pub(super) mod takeover;
 pub(super) mod user_leases;

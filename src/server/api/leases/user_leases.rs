@@ -1,4 +1,4 @@
-//! Revokes the leases of one user, except those of supervised work.
+//! Revokes or takes over the leases of one user, except those of supervised work.
 //!
 //! A lease is judged by its keys, so the supervisors of all versions are recognized.
 
@@ -26,6 +26,15 @@ const OWN_PREFIX: &[u8] = b"quorumd-";
 /// Begin the names of queues that are supervised even if their reports are missing.
 const SUPERVISED_PREFIXES: [&[u8]; 2] = [OWN_PREFIX, b"service/"];
 
+/// How the leases end.
+#[derive(Clone, Copy)]
+pub(super) enum Ending {
+    /// At once.
+    Revocation,
+    /// When their holders no longer rely on them.
+    Takeover,
+}
+
 /// `DELETE /v1/users/{uid}/leases`
 pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult {
     let params = request.params(&["locks"])?;
@@ -33,15 +42,27 @@ pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
     let includes_locks = params.flag("locks")?;
     let uid: u32 = request.rest.parse().map_err(|_| ApiError::invalid("the user is not a uid"))?;
     let requester = Requester { subject: &request.subject, idempotency: None, timeout };
-    let node = &context.node;
 
-    context.wait_for_newest(&requester).await?;
+    let response = end(context, &requester, uid, includes_locks, Ending::Revocation).await?;
+    Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))
+}
+
+/// Ends the leases of the user `uid`, and counts them.
+pub(super) async fn end(
+    context: &Context,
+    requester: &Requester<'_>,
+    uid: u32,
+    includes_locks: bool,
+    ending: Ending,
+) -> Result<RevokeLeasesAnswer, ApiError> {
+    let node = &context.node;
+    context.wait_for_newest(requester).await?;
     let is_of_user = |lease: &&Lease| lease.uid == uid && !lease.bind.is_of_daemon();
     let owned: Vec<LeaseId> =
         node.view().machine.leases().filter(is_of_user).map(|lease| lease.id).collect();
     if !owned.is_empty() {
         tokio::time::sleep(AGE_MIN).await;
-        context.wait_for_newest(&requester).await?;
+        context.wait_for_newest(requester).await?;
     }
 
     let spared = match includes_locks {
@@ -64,16 +85,22 @@ pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         }
 
         // The state machine refuses only a single lease that has ended meanwhile.
-        let by = request.subject.uid();
-        let operation = if includes_locks {
-            Operation::RevokeLeases { leases: leases.clone(), by: Some(by) }
-        } else {
-            Operation::RevokeIdle { leases: leases.clone(), by }
+        let by = requester.subject.uid();
+        let operation = match ending {
+            Ending::Revocation if includes_locks => {
+                Operation::RevokeLeases { leases: leases.clone(), by: Some(by) }
+            }
+            Ending::Revocation => Operation::RevokeIdle { leases: leases.clone(), by },
+            Ending::Takeover => {
+                let spares_queues = !includes_locks;
+                Operation::TakeOverLeases { leases: leases.clone(), by, spares_queues }
+            }
         };
-        match node.submit_as(Some(by), operation, None, timeout).await {
+        match node.submit_as(Some(by), operation, None, requester.timeout).await {
             Ok(_) => {
                 let view = node.view();
-                let kept = leases.iter().filter(|id| view.machine.lease(**id).is_some()).count();
+                let left = leases.iter().filter_map(|id| view.machine.lease(*id));
+                let kept = left.filter(|lease| !lease.is_taken_over()).count();
                 response.kept += kept as u64;
                 response.revoked += (leases.len() - kept) as u64;
             }
@@ -86,7 +113,7 @@ pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         }
     }
 
-    Ok(json(StatusCode::OK, &response, StoreVersion::of(&node.view())))
+    Ok(response)
 }
 
 /// The queues whose holders and waiters keep their leases.

@@ -20,6 +20,8 @@ use crate::sidecar::workers::NamedPid;
 
 const OUTDATED: &str = "the token is from before a restore or a recovery, so the lock is not \
                         extended: release it, and acquire it again";
+const TAKEN_OVER: &str = "an operator has taken this lock over, so it is not extended: stop the \
+                          work before the granted time is over";
 const REMOVED: &str = "a user has removed this request from the queue, or revoked its lease";
 /// The waiters of an agent leave the queue after this silence. With the offer that one of them may
 /// just have got, a dead host blocks a lock for at most ten seconds.
@@ -131,6 +133,7 @@ impl Attempt {
                 }
                 TimedAction::NotHeld => return Ok(None),
                 TimedAction::Outdated => return Err(ApiError::conflict(OUTDATED)),
+                TimedAction::TakenOver => return Err(ApiError::conflict(TAKEN_OVER)),
                 TimedAction::Refuse => return Err(self.refusal()),
                 TimedAction::Submit(Operation::AcquireTimed { acquire, .. }, _)
                     if entry_lease.is_some_and(|lease| self.was_removed(lease, acquire.mode)) =>

@@ -228,6 +228,19 @@ impl Context {
         self.permit(requester.subject, wanted).map(drop)
     }
 
+    /// Refuses to take over a queue entry of another user, or one whose lease has a key or queue
+    /// entry that the caller may not remove. The whole lease ends, whoever has created it.
+    pub async fn check_entry_takeover(
+        &self,
+        requester: &Requester<'_>,
+        queue: &QueueName,
+        token: Token,
+    ) -> Result<(), ApiError> {
+        self.check_entry_owner(requester, queue, token).await?;
+        let wanted = end_lease(self.node.view().machine.entry_lease(queue, token));
+        self.permit(requester.subject, wanted).map(drop)
+    }
+
     /// Refuses the request if one of these leases belongs to another user.
     ///
     /// If this node does not know a lease, it waits for the newest state. If the lease does not

@@ -16,7 +16,7 @@ use crate::api::context::views::full_entry;
 use crate::api::elections::{self, election};
 use crate::api::health::{self, cluster, metrics, status};
 use crate::api::keys::{key_log, kv, kv_list, txn, watch};
-use crate::api::leases::{lease, lease_list, user_leases};
+use crate::api::leases::{lease, lease_list, takeover, user_leases};
 use crate::api::locks::{barrier, lock};
 use crate::api::rights::{access, old_format, restore_wait};
 use crate::api::{backup, members, services};
@@ -155,6 +155,8 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/leases/{rest}/events"     Rules         Read   Again  lease::events;
     POST   "/v1/leases/{rest}/keepalive"  Rules         Hold   Renew  lease::keepalive;
     POST   "/v1/leases/{rest}/tether"     Rules         Closed Once   lease::tether;
+    GET    "/v1/takeover"                 Rules         Read   Again  takeover::get;
+    POST   "/v1/takeover"                 Rules         Hold   Once   takeover::begin;
     GET    "/v1/locks"                    Rules         Read   Again  lock::list;
     GET    "/v1/locks/{*rest}"            Rules         Read   Again  lock::get;
     POST   "/v1/locks/{*rest}"            Rules         Lock   Lock   lock::acquire;

@@ -97,6 +97,8 @@ pub enum TimedAction {
     Renew(LeaseId),
     /// Submit the operation, pass its outcome to [`TimedRequest::applied`], and decide again.
     Submit(Operation, Option<IdempotencyKey>),
+    /// Respond that an operator has taken the lock over. The earlier grants stay valid.
+    TakenOver,
     /// Decide again when the entry with this token stops waiting, or at this time.
     Wait(Token, Instant),
 }
@@ -210,6 +212,9 @@ impl TimedRequest {
         };
         if self.is_given_up(lease.uid, machine) {
             return TimedAction::NotHeld;
+        }
+        if lease.is_taken_over() {
+            return TimedAction::TakenOver;
         }
         if machine.is_waiting(&self.queue, token) {
             self.reduce_to_offer();
