@@ -472,6 +472,73 @@ paths:
                     contentSchema: {$ref: "#/components/schemas/LeaseMessage"}
         default: {$ref: "#/components/responses/Problem"}
 
+  /v1/takeover:
+    parameters:
+      - name: lock
+        in: query
+        description: The name of a lock. Pass exactly one of `lock`, `election`, `lease` and `uid`.
+        schema: {type: string}
+      - name: election
+        in: query
+        description: The name of an election.
+        schema: {type: string}
+      - name: token
+        in: query
+        description: With `lock` or `election`, the token of the holder or waiter.
+        schema: {type: integer, format: int64, minimum: 0}
+      - name: lease
+        in: query
+        description: The id of a lease.
+        schema: {$ref: "#/components/schemas/HexId"}
+      - name: uid
+        in: query
+        description: >-
+          A user, whose leases are selected as for `DELETE /v1/users/{uid}/leases`. Only for
+          administrators.
+        schema: {type: integer, format: int64, minimum: 0, maximum: 4294967295}
+      - name: locks
+        in: query
+        description: With `uid`, also selects leases with queue entries.
+        schema: {type: boolean}
+      - {$ref: "#/components/parameters/timeout"}
+    get:
+      operationId: getTakeover
+      tags: [leases]
+      summary: Show what is left of a takeover
+      x-access: rules
+      responses:
+        "200":
+          description: The takeover is complete if `remaining` is 0.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/TakeoverAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+    post:
+      operationId: beginTakeover
+      tags: [leases]
+      summary: Take a lock, an election or leases from their holder
+      description: >-
+        The lease gets no further renewal or extension. It ends with all its keys after the holder's
+        last deadline, when its watched process exits, or when the holder releases it. A waiter and
+        a lease without keys end at once. The caller needs the rights to revoke the lease. The
+        status is 409 for an unmanaged service, and until all members have been upgraded to 0.8.0.
+      x-access: rules
+      parameters:
+        - {$ref: "#/components/parameters/Idempotency-Key"}
+      responses:
+        "200":
+          description: The takeover has begun. It is complete if `remaining` is 0.
+          headers:
+            Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
+            Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+          content:
+            application/json:
+              schema: {$ref: "#/components/schemas/TakeoverAnswer"}
+        default: {$ref: "#/components/responses/Problem"}
+
   /v1/users/{uid}/leases:
     parameters:
       - name: uid
@@ -2881,7 +2948,7 @@ components:
         - `node_lost`: The node of the holder has not renewed the lease: it was down or disconnected.
         - `node_restarted`: The daemon was restarted while the queue entry was bound to a connection.
         - `released`: The holder released the lock.
-        - `revoked`: Another user, or a user on another node, has ended it.
+        - `revoked`: An operator has taken it over, or another user or a user on another node has ended it.
       enum: ["exited","expired","failed","node_lost","node_restarted","released","revoked"]
       type: "string"
     Field:
@@ -3736,6 +3803,17 @@ components:
         reserve_bytes: {"description":"Writes are refused if less than this number of bytes is free on the disk.","format":"int64","type":"integer"}
         state_bytes: {"description":"Size of the state file in bytes.","format":"int64","type":"integer"}
       required: ["data_dir","raft_bytes","state_bytes","free_bytes","reserve_bytes","live_bytes","history_bytes","log_bytes","last_write_ms"]
+      type: "object"
+    TakeoverAnswer:
+      description: "The progress of a takeover."
+      examples:
+      - {"expires_in_ms":9400,"remaining":1,"revision":60}
+      properties:
+        expires_in_ms: {"description":"The time in milliseconds until the last of them expires. They can end earlier, and later after a change of the Raft leader or a restart of their daemon.","format":"int64","type":"integer"}
+        remaining: {"description":"The number of leases that were taken over and have not ended yet. The takeover is complete when this is 0.","format":"int64","type":"integer"}
+        revision: {"description":"The store's revision.","format":"int64","type":"integer"}
+        user: {"$ref":"#/components/schemas/RevokeLeasesAnswer","description":"For a `POST` with `uid`: how many of the user's leases were taken over, and how many kept."}
+      required: ["remaining","expires_in_ms","revision"]
       type: "object"
     Timed:
       description: "When a timed lock ends, unless it is extended or released. The times are for people: they are milliseconds since 1970 on the Raft leader's clock. Both are absent for a waiter."

@@ -37,8 +37,8 @@ pub struct Candidate {
     renewals: Option<JoinHandle<()>>,
 }
 
-/// A time during which nobody else leads. Only [`Candidate::leave`], a forced takeover, and the
-/// exit of a watched process end it early.
+/// A time during which nobody else leads. Only [`Candidate::leave`], a takeover with `--now`, and
+/// the exit of a watched process end it early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Step {

@@ -162,9 +162,17 @@ fn commands_send_the_expected_requests() {
         assert_eq!(run_line(line, deleted), (vec![target.to_owned()], SUCCESS));
     }
     assert_eq!(run_line("delete --prefix=", deleted), (Vec::new(), USAGE), "nothing is sent");
-    let (sent_requests, status) =
-        run_line("lock l --release 7 --yes", || Reply::json(200, r#"{"token":7,"revision":9}"#));
+    let released = || Reply::json(200, r#"{"token":7,"revision":9}"#);
+    let (sent_requests, status) = run_line("lock l --release 7 --now --yes", released);
     assert_eq!((sent_requests, status), (vec!["DELETE /v1/locks/l?token=7".to_owned()], SUCCESS));
+}
+
+#[test]
+fn a_takeover_does_not_become_a_release_if_the_daemon_is_too_old() {
+    let problem = r#"{"type":"t","title":"t","status":404,"code":"no_such_route","detail":"d"}"#;
+    let (sent_requests, status) =
+        run_line("lock l --release 7 --yes", || Reply::json(404, problem));
+    assert_eq!((sent_requests, status), (vec!["POST /v1/takeover?lock=l&token=7".to_owned()], 4));
 }
 
 #[test]

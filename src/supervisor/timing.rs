@@ -148,8 +148,8 @@ impl Validity {
         (now < self.until).then(|| self.kill_at().since(now).max(self.ttl / 40))
     }
 
-    /// Returns the time between SIGTERM and SIGKILL after a forced takeover, when another host may
-    /// hold the lock at once: half of the daemon's margin.
+    /// Returns the time between SIGTERM and SIGKILL after a takeover with `--now`, when another
+    /// host may hold the lock at once: half of the daemon's margin.
     pub(super) fn time_after_loss(self) -> Duration {
         promise_margin(Span::from_duration(self.ttl)).as_duration() / 2
     }

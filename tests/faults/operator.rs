@@ -39,10 +39,12 @@ pub enum Task {
     RotateCa,
     MoveService,
     Drain,
+    /// Takes locks and elections from their holders, without `--now`.
+    TakeOver,
 }
 
 impl Task {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::TransferLeadership,
         Self::ChangeVoters,
         Self::Replace,
@@ -50,6 +52,7 @@ impl Task {
         Self::RotateCa,
         Self::MoveService,
         Self::Drain,
+        Self::TakeOver,
     ];
     /// The tasks that would make a declared cluster differ from its list of voters or its secret.
     pub const NOT_DECLARED: [Self; 3] = [Self::ChangeVoters, Self::Replace, Self::RotateCa];
@@ -168,11 +171,35 @@ impl Operator<'_> {
             Task::Restore => self.restore().is_some(),
             Task::Replace => host.index != 0 && self.replace(host)?,
             Task::Drain => self.drain(&host.name)?,
+            Task::TakeOver => self.take_over(host).is_some(),
         };
         if has_succeeded {
             host.recorder.record(Event::Fault { kind: format!("{task:?}"), detail: "done".into() });
         }
         Ok(())
+    }
+
+    fn take_over(&mut self, host: &Host) -> Option<()> {
+        // Before the end of an upgrade, this host may have a `quorumctl` that does not wait.
+        query(host, "/v1/status").filter(|it| it["format"] == quorumd::engine::wire::FORMAT)?;
+
+        let mut commands = Vec::new();
+        let mut add = |command: &str, option: &str, name: &Value, holder: &Value| {
+            let (name, lease) = (name.as_str()?, holder["lease"].as_str()?);
+            commands.push(format!("{command} {name} {option} {}", holder["token"]));
+            commands.push(format!("lease revoke {lease}"));
+            Some(())
+        };
+        for lock in query(host, "/v1/locks")?["locks"].as_array()? {
+            add("lock", "--release", &lock["name"], &lock["holders"][0]);
+        }
+        for election in query(host, "/v1/elections")?["elections"].as_array()? {
+            add("elect", "--resign", &election["name"], &election["leader"]);
+        }
+
+        let command = commands.get(self.rng.below(commands.len().max(1) as u64) as usize)?;
+        host.recorder.note(format!("the operator runs `{command}`"));
+        run(host, "quorumctl", &format!("{command} --yes")).ok().map(drop)
     }
 
     fn drain(&mut self, name: &str) -> Result<bool, String> {

@@ -126,6 +126,7 @@ fn fixed_seeds() {
         ("transactions", SEEDS),
         ("watched", 20 * SEEDS),
         ("adopted", 1),
+        ("takeovers", 1),
         ("lives ended", 1),
         ("holders after rollbacks", 1),
         ("formats raised", 1),

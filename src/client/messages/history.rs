@@ -49,7 +49,7 @@ pub enum EndReason {
     NodeRestarted,
     /// The holder released the lock.
     Released,
-    /// Another user, or a user on another node, has ended it.
+    /// An operator has taken it over, or another user or a user on another node has ended it.
     Revoked,
     /// A reason that this program does not know.
     #[serde(other)]

@@ -130,6 +130,7 @@ fn generated() -> String {
     line("backup-v2", &identified_backup());
     recoveries(&mut line);
     rises(&mut line);
+    takeovers(&mut line);
     lines
 }
 
@@ -463,6 +464,25 @@ fn rises(line: &mut impl FnMut(&str, &[u8])) {
         let key = encode_row_key(&key);
         line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &row));
     }
+}
+
+fn takeovers(line: &mut impl FnMut(&str, &[u8])) {
+    use crate::replica::tests::cluster::lease_record;
+    use crate::state::TakenOverBy;
+
+    let mut lease = lease_record(3, Span::from_secs(9), Bind::None, None);
+    let queue = QueueName { kind: QueueKind::Lock, name: "l".into() };
+    for operation in [
+        Operation::TakeOverEntry { queue, token: quorumd_base::Token(7), by: 5 },
+        Operation::TakeOverLeases { leases: vec![lease.id], by: 5, spares_queues: true },
+    ] {
+        let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+        line("command-v1", &encode_command(&command));
+    }
+
+    lease.taken_over_by = Some(TakenOverBy { node: quorumd_base::NodeId(2), uid: 5 });
+    let key = encode_row_key(&RowKey::Lease(lease.id));
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
 }
 
 fn owners(line: &mut impl FnMut(&str, &[u8])) {

@@ -236,7 +236,7 @@ impl Work for UnitTask<'_> {
     }
 
     fn fence(&mut self) {
-        // A forced takeover comes before the deadline. reboot(2) is for a host without a fencer.
+        // A loss by `--now` comes before the deadline. reboot(2) is for a host without a fencer.
         let expired = self.fence_deadline().map_or(Ok(()), |deadline| deadline.expire());
         if let Err(error) = fence::reboot_unless_watched().and(expired) {
             self.set_status(format!("cannot reset this host: {error}"));

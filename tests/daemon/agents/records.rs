@@ -262,7 +262,7 @@ fn a_supervised_command_is_missed_unless_it_was_stopped() {
         ctl(
             &agents,
             0,
-            &format!("lease revoke {}", leases["leases"][0]["lease"].as_str().unwrap()),
+            &format!("lease revoke {} --now", leases["leases"][0]["lease"].as_str().unwrap()),
         );
         assert_eq!(alerts(&agents), "web down");
         ctl(&agents, 0, "services remove web");
@@ -303,7 +303,7 @@ fn only_the_last_leader_ends_an_outage_with_a_late_delete() {
     let [one, two] = ["one", "two"].map(|name| agents.agent("shop", name));
     step(&one).expect(200);
     let leader = agents.cluster.nodes[0].get("/v1/elections/billing").json()["leader"].take();
-    ctl(&agents, 0, &format!("lease revoke {}", leader["lease"].as_str().unwrap()));
+    ctl(&agents, 0, &format!("lease revoke {} --now", leader["lease"].as_str().unwrap()));
 
     for (pod, left) in [(&two, "billing down"), (&one, "")] {
         leave(pod);

@@ -170,5 +170,5 @@ fn commands_accept_a_rule_as_the_user_even_after_its_deletion() {
 
     let config = fs::read_to_string(&member.config).unwrap();
     agents.edit(0, config.lines().find(|line| line.contains("shop:")).unwrap(), "");
-    assert!(run(0, "lease revoke --user @shop --locks --yes").contains("revoked 1"));
+    assert!(run(0, "lease revoke --user @shop --locks --now --yes").contains("revoked 1"));
 }

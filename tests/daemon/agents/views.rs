@@ -91,7 +91,7 @@ fn an_operator_can_end_the_leases_of_a_rule_that_poses_as_a_supervisor() {
     let body = json!({ "lease": lease["lease"] }).to_string();
     shop.ask("POST /v1/elections/service/db", &[], &body).expect(200);
 
-    let revoke = format!("lease revoke --user {SHOP_UID} --locks --yes");
+    let revoke = format!("lease revoke --user {SHOP_UID} --locks --now --yes");
     let said = expect_ctl(agents.cluster.socket(0), 0, &revoke);
     assert!(said.contains("revoked 1, kept 0"), "{said}");
 }

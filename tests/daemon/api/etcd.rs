@@ -18,6 +18,7 @@ mod members;
 mod operators;
 mod sizes;
 mod streams;
+mod takeover;
 
 use std::fmt::Write as _;
 use std::fs;

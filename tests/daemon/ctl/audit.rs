@@ -34,8 +34,13 @@ fn every_voter_logs_each_action_once_and_no_routine_work() {
     assert!(run(&format!("backup save {backup}")).contains(": 1 key at"));
     assert!(run(&format!("backup save {backup}")).contains("replaces the earlier file"));
 
-    let release = format!("lock nightly --release {} --yes", lock(&cluster, 0, "nightly")["token"]);
+    let token = lock(&cluster, 0, "nightly")["token"].take();
+    let release = format!("lock nightly --release {token} --now --yes");
     run(&release);
+    let token = lock(&cluster, 0, "weekly")["token"].take();
+    for _ in 0..2 {
+        post(&socket, &format!("/v1/takeover?lock=weekly&token={token}"), "").expect(200);
+    }
     assert_ne!(ctl(&socket, &Vec::from_iter(release.split(' '))).0, Some(0));
     run("members transfer-leader n1");
     cluster.nodes[0].put("_drained/hosts", r#"{"hosts":{"n3":1}}"#).expect(201);
@@ -57,6 +62,7 @@ fn every_voter_logs_each_action_once_and_no_routine_work() {
     let compacted = format!("compacted the history up to revision {revision}");
     let wanted = [
         r#"on n1 out of the lock "nightly""#,
+        r#"on n1 out of the lock "weekly""#,
         "made n1 the leader of the cluster",
         r#"drained "n3""#,
         r#"undrained "n3""#,

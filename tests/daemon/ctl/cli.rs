@@ -63,7 +63,7 @@ fn key_lease_and_member_commands_return_documented_statuses() {
     expect_success(two, &["put", "present", "yes", "--lease", lease]);
     assert!(expect_success(one, &["lease", "get", lease]).contains("present"));
     expect_success(two, &["lease", "keepalive", lease, "--once"]);
-    expect_success(one, &["lease", "revoke", lease]);
+    expect_success(one, &["lease", "revoke", lease, "--now"]);
     expect_failure(two, &["lease", "revoke", lease], 3);
     expect_failure(two, &["get", "present"], 3);
 
@@ -306,9 +306,9 @@ fn a_forced_takeover_asks_first_on_a_terminal_only() {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let (node, socket) = (&cluster.nodes[0], cluster.socket(0));
     for (target, command) in [
-        ("/v1/locks/job", "lock job --release TOKEN"),
-        ("/v1/elections/job", "elect job --resign TOKEN"),
-        ("/v1/locks/job", "lease revoke LEASE"),
+        ("/v1/locks/job", "lock job --release TOKEN --now"),
+        ("/v1/elections/job", "elect job --resign TOKEN --now"),
+        ("/v1/locks/job", "lease revoke LEASE --now"),
     ] {
         let acquire = || {
             let lease = expect_success(socket, &["lease", "grant", "--ttl", "1h"]);
@@ -323,7 +323,7 @@ fn a_forced_takeover_asks_first_on_a_terminal_only() {
         let line = format!("quorumctl {}", acquire());
         for keys in ["n\n", "\n", "\x04", "y\n"] {
             let (succeeded, shown) = on_terminal(node, &line, "Continue? [y/N]", keys);
-            assert!(shown.contains("two holders at once until"), "{shown}");
+            assert!(shown.contains("two holders at once"), "{shown}");
             assert_eq!((succeeded, is_held()), (keys == "y\n", keys != "y\n"), "{shown}");
         }
 

@@ -91,7 +91,7 @@ fn leases_long_deletions_and_restores_are_named() {
     let lease = attach("revoked", "1h");
     put(socket, "/v1/kv/revoked", "detached").expect(200);
     expect_success(socket, &["undo", "revoked"]);
-    expect_success(socket, &["lease", "revoke", &lease]);
+    expect_success(socket, &["lease", "revoke", &lease, "--now"]);
     assert_eq!(last("revoked"), json!(["lease_ended", "n1", uid]));
     assert!(expect_failure(socket, &["undo", "revoked"], 3).contains("--no-lease"));
     expect_success(socket, &["undo", "revoked", "--no-lease"]);

@@ -65,7 +65,7 @@ class _Candidacy:
 
 
 class Step:
-    """A time during which nobody else leads, unless an operator forces a takeover."""
+    """A time during which nobody else leads, unless an operator takes over with --now."""
 
     def __init__(
         self, name: bytes, granted: LeadAnswer, valid_until: float, candidacy: _Candidacy

@@ -758,9 +758,9 @@ fn fence(text: &str) -> Result<Box<Fence>> {
 /// lead ELECTION IDENTITY
 fn candidacy(args: &mut ArgumentConsumer<'_>) -> Result<Candidacy> {
     Ok(Candidacy {
+        ttl: Span::from_millis(take(args, "ttl")?.unwrap_or(10_000)),
         name: value(&next::<String>(args)?),
         identity: next(args)?,
-        ttl: Span::from_secs(10),
         pid: None,
         uid: 0,
         info: String::new(),

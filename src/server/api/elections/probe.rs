@@ -91,7 +91,7 @@ fn local_leader(context: &Context, queue: &QueueName) -> Leader {
             return Leader::NotHere;
         }
 
-        // A host that is partitioned or applies no entries would not learn of a forced takeover.
+        // A host that is partitioned or applies no entries would not learn of a takeover.
         let full_validity = lease.ttl.less(limits::promise_margin(lease.ttl));
         let age = full_validity.less(promise.map_or(Span::ZERO, |promise| promise.valid_for));
         if is_valid && age < TRUST_RENEWAL_FOR && !status.is_isolated() {
