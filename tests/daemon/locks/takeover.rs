@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use quorumd::client::{AcquireOptions, Client};
 use serde_json::{Value, json};
 
+use super::watched_pid::caller;
 use crate::support::harness::{
-    Cluster, Node, Options, Process, expect_ctl, quorumctl, released_quorumctl, wait_until,
+    Cluster, Node, Options, Process, expect_ctl, has, quorumctl, released_quorumctl, wait_until,
 };
 use crate::support::http::{Answer, Stream, ask, post};
 use crate::support::started::runs;
@@ -124,12 +125,13 @@ fn a_holder_gets_no_more_time_and_its_own_release_ends_the_wait() {
 
 #[test]
 fn the_exit_of_a_watched_process_ends_the_wait() {
+    if !has(&["curl"]) {
+        return;
+    }
     let cluster = single_node();
     let node = &cluster.nodes[0];
     for (path, command) in [("locks", "lock x --release"), ("lead", "elect x --resign")] {
-        let holder = Process::spawn(Command::new("sleep").arg("600"));
-        let target = format!("/v1/{path}/x?for=1h&pid={}", holder.0.id());
-        let granted = post(&node.socket, &target, "").expect(200).json();
+        let (holder, granted) = caller(node, &format!("/v1/{path}/x?for=1h&pid=$$"));
         assert_eq!(granted["watches_pid"], true, "{granted}");
 
         let mut takeover = begin(node, &format!("{command} {}", granted["token"]));

@@ -12,7 +12,7 @@ const LOCK: &str = "/v1/locks/x?for=1h";
 const STEP: &str = "/v1/lead/x?for=1h";
 
 /// Starts a process that lives on after its child has sent a request. `$$` is its id.
-fn caller(node: &Node, target: &str) -> (Process, Value) {
+pub(super) fn caller(node: &Node, target: &str) -> (Process, Value) {
     let script = format!(r#"curl -sX POST --unix-socket "$0" "http://q{target}"; exec sleep 600"#);
     let mut command = Command::new("sh");
     let mut process =
