@@ -224,7 +224,9 @@ impl Replica {
     fn promise_adopted_leases(&mut self, view: &mut View, leases: &[LeaseId], since: Instant) {
         let own = (self.node, self.boot);
         for lease in leases.iter().filter_map(|&id| view.machine.lease(id)) {
-            if lease.bind == Bind::Process && (lease.node, lease.boot) == own {
+            // The entry has skipped a lease that was taken over, even one that was adopted before.
+            let is_own = lease.bind == Bind::Process && (lease.node, lease.boot) == own;
+            if is_own && !lease.is_taken_over() {
                 view.promises.keep(lease, since);
                 self.published.promises.push(lease.id);
             }

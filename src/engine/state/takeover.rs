@@ -43,7 +43,8 @@ impl StateMachine {
         by: TakenOverBy,
         effects: &mut Effects,
     ) -> Outcome {
-        let Some(lease) = self.entry_lease(queue, token) else { return Refusal::NotHeld.into() };
+        let lease = self.entry_lease(queue, token).filter(|lease| !lease.bind.is_of_daemon());
+        let Some(lease) = lease else { return Refusal::NotHeld.into() };
         let lease_id = lease.id;
         if self.is_pinned(lease_id) {
             return Refusal::LeasePinned.into();
@@ -125,6 +126,7 @@ impl StateMachine {
         let is_unclaimed = lease.kind().is_claimed()
             && lease.generation == Claim::NONE_YET
             && lease.keys.len() == 1;
-        queue.kind != QueueKind::Barrier && !is_unclaimed && !self.is_waiting(queue, token)
+        let is_waiter = self.is_waiting(queue, token) || self.is_late_holder(token);
+        queue.kind != QueueKind::Barrier && !is_unclaimed && !is_waiter
     }
 }

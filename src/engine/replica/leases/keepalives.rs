@@ -169,6 +169,18 @@ impl Keepalives {
         self.held_back.drain(..).map(|(ticket, _)| ticket).chain(confirmed).collect()
     }
 
+    /// Removes and returns the callers whose leases were taken over before their keepalives were
+    /// sent. Call this before [`take_due`](Self::take_due).
+    pub(crate) fn take_refused(&mut self) -> Vec<Ticket> {
+        if self.taken_over.is_empty() {
+            return Vec::new();
+        }
+        let is_refused =
+            |&mut (_, lease): &mut (Ticket, LeaseId)| self.taken_over.contains_key(&lease);
+        let queued = self.queued.extract_if(.., is_refused);
+        queued.chain(self.held_back.extract_if(.., is_refused)).map(|(ticket, _)| ticket).collect()
+    }
+
     /// Sends the host's next keepalive at once, and ignores late responses to earlier ones. Called
     /// when the leader changed or can be reached again, after [`resend`](Self::resend).
     pub(crate) fn restart(&mut self, now: Instant) {
@@ -215,11 +227,9 @@ impl Keepalives {
             }
         }
 
-        // A lease that waits for an entry, is lost or was taken over must be able to expire.
+        // A lease that waits for an entry, or is lost, must be able to expire.
         let must_wait = |&mut (_, lease): &mut (Ticket, LeaseId)| {
-            self.behind.contains_key(&lease)
-                || promises.is_lost(lease)
-                || self.taken_over.contains_key(&lease)
+            self.behind.contains_key(&lease) || promises.is_lost(lease)
         };
         self.held_back.extend(self.queued.extract_if(.., must_wait));
 
@@ -232,7 +242,7 @@ impl Keepalives {
             self.ages_requested = Some(now);
         }
 
-        // Renewing the host lease must not renew such children either.
+        // Renewing the host lease must not renew such children, nor those that were taken over.
         let except = match host {
             Some(_) => {
                 let taken_over = self.taken_over.iter().filter(|&(_, &parent)| parent == host);

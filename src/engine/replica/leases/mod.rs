@@ -204,6 +204,9 @@ impl Replica {
 
     /// Sends the keepalives that are due.
     pub(super) fn route_keepalives(&mut self, now: Instant) {
+        for ticket in self.keepalives.take_refused() {
+            self.respond(ticket, Err(TAKEN_OVER));
+        }
         let Some(leader) = self.leadership.leader else { return };
 
         let view = read_lock(&self.view);

@@ -107,6 +107,20 @@ fn a_restarted_daemon_does_not_adopt_the_lease() {
 }
 
 #[test]
+fn a_repeated_adoption_sets_no_later_deadline() {
+    let (mut cluster, leader) = Cluster::with_leader();
+    let node = cluster.node_other_than(leader);
+    let lease = used_lease(&mut cluster, node, Bind::Process);
+    take_over(&mut cluster, leader, lease);
+
+    // A daemon repeats an adoption that it has only seen in a snapshot.
+    cluster.advance(Span::from_secs(4));
+    cluster.submit(node, Operation::AdoptLeases { leases: vec![lease] }, TTL);
+    cluster.settle();
+    assert_runs_out(&mut cluster, node, lease, Span::from_secs(8) + TICK);
+}
+
+#[test]
 fn a_host_that_has_missed_the_takeover_reports_no_renewal() {
     let (mut cluster, leader) = Cluster::with_leader();
     let node = cluster.node_other_than(leader);
@@ -118,6 +132,6 @@ fn a_host_that_has_missed_the_takeover_reports_no_renewal() {
     cluster.settle();
     cluster.heal();
     cluster.advance(TTL.divided_by(2));
-    assert!(!matches!(cluster.answer(node, ticket), Some(Ok(_))));
+    assert_eq!(cluster.answer(node, ticket), Some(&Err(TAKEN_OVER)));
     assert_runs_out(&mut cluster, node, lease, TTL);
 }
