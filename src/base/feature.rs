@@ -97,6 +97,9 @@ features! {
     RequeuedWaiters = 9,
     /// No further lock or key can join the lease of a candidate or a timed lock.
     UnsharedLeases = 9,
+    /// The operations `TakeOverEntry` and `TakeOverLeases` stop the renewals of a lease, instead of
+    /// ending it under its holder.
+    Takeovers = 9,
 }
 
 impl Feature {

@@ -66,6 +66,8 @@ pub enum SimEvent {
     Join(usize),
     /// A message arrives.
     Message(Box<Delivery>),
+    /// An operator may take over a lock.
+    Takeover,
     /// A caller of timed locks acts, or its daemon looks at its request again.
     TimedCaller(usize),
     /// The daemons submit the releases of timed locks that are due.
@@ -340,6 +342,7 @@ impl Cluster {
             }
             SimEvent::CandidateExited(host) => _ = self.submit_handovers(host),
             SimEvent::FurtherLock(holder) => self.renew_further_lock(holder),
+            SimEvent::Takeover => self.takeover_step(),
             SimEvent::TimedReleases => self.release_timed_locks(),
             SimEvent::TimedCaller(caller) => self.timed_step(caller),
             SimEvent::HandOver(host) => self.hand_over(host),

@@ -49,6 +49,7 @@ mod run;
 mod shrink;
 mod slow;
 mod supervisors;
+mod takeovers;
 mod timed_locks;
 mod trace;
 mod upgrades;
@@ -126,6 +127,7 @@ fn fixed_seeds() {
         ("transactions", SEEDS),
         ("watched", 20 * SEEDS),
         ("adopted", 1),
+        ("takeovers", 1),
         ("lives ended", 1),
         ("holders after rollbacks", 1),
         ("formats raised", 1),

@@ -17,6 +17,7 @@ pub mod rust_client;
 pub mod service_reports;
 pub mod services;
 mod slips;
+mod takeover;
 mod timed;
 pub mod unit_hold;
 mod watched_pid;

@@ -20,7 +20,7 @@ pub struct HolderExclusive {
     /// The same for further locks under the lease of a grant. The end of the grant voids none.
     further_until: BTreeMap<LeaseId, u64>,
     ended: BTreeSet<LeaseId>,
-    /// The leases of which somebody has forced a takeover.
+    /// The leases that somebody else has ended with `--now`, or with a `DELETE`.
     forced: BTreeSet<LeaseId>,
     /// When each queue entry was first known to hold (`Some(true)`) or to be gone (`None`).
     changed: BTreeMap<(Token, Option<bool>), u64>,
@@ -107,7 +107,7 @@ impl HolderExclusive {
         );
     }
 
-    /// Notes that somebody forces a takeover, which voids what is reported about the lease.
+    /// Notes that somebody uses `--now`, which voids what is reported about the lease.
     pub fn forced(&mut self, lease: LeaseId) {
         self.forced.insert(lease);
         self.forget_promise(lease);

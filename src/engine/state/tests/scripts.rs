@@ -208,6 +208,16 @@ impl Runner {
                 queue: queue_name(args)?,
                 lease: lease_id(&next::<String>(args)?)?,
             },
+            "take" => Operation::TakeOverEntry {
+                by: take(args, "by")?.unwrap_or(0),
+                queue: queue_name(args)?,
+                token: Token(next(args)?),
+            },
+            "take_leases" | "take_idle" => Operation::TakeOverLeases {
+                by: take(args, "by")?.unwrap_or(0),
+                leases: leases(args)?,
+                spares_queues: name == "take_idle",
+            },
             "release" => Operation::Release {
                 by: take(args, "by")?,
                 queue: queue_name(args)?,
@@ -753,9 +763,9 @@ fn fence(text: &str) -> Result<Box<Fence>> {
 /// lead ELECTION IDENTITY
 fn candidacy(args: &mut ArgumentConsumer<'_>) -> Result<Candidacy> {
     Ok(Candidacy {
+        ttl: Span::from_millis(take(args, "ttl")?.unwrap_or(10_000)),
         name: value(&next::<String>(args)?),
         identity: next(args)?,
-        ttl: Span::from_secs(10),
         pid: None,
         uid: 0,
         info: String::new(),

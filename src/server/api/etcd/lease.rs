@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorumd_base::{LeaseId, Span, limits};
-use quorumd_engine::replica::PromiseState;
+use quorumd_engine::replica::{Promise, PromiseState, RequestError, UnavailableReason};
 use quorumd_engine::state::{Bind, Lease, NewLease, Operation, Outcome, Refusal};
 use quorumd_support::os::random_u64;
 use tokio::task::JoinSet;
@@ -114,13 +114,15 @@ pub(super) async fn keep_alive(
     tokio::pin!(must_end, leader_lost);
 
     let mut renewals = JoinSet::new();
+    // These can take a whole time to live, so they must not keep other leases from being renewed.
+    let mut withheld = JoinSet::new();
     // The number of requests for each lease that is being renewed.
     let mut pending: BTreeMap<i64, usize> = BTreeMap::new();
     let mut has_requests = true;
 
-    while has_requests || !renewals.is_empty() {
-        tokio::select! {
-            request = requests.next(), if has_requests && pending.len() < RENEWALS_MAX => {
+    while has_requests || !pending.is_empty() {
+        let response = tokio::select! {
+            request = requests.next(), if has_requests && renewals.len() < RENEWALS_MAX => {
                 let Some(LeaseKeepAliveRequest { ID }) = request? else {
                     has_requests = false;
                     continue;
@@ -130,55 +132,80 @@ pub(super) async fn keep_alive(
                 if *count == 1 {
                     renewals.spawn(renewal(call.clone(), ID));
                 }
+                continue;
             }
-            Some(Ok(response)) = renewals.join_next() => {
-                let response: LeaseKeepAliveResponse = response?;
-                for _ in 0..pending.remove(&response.ID).unwrap_or(0) {
-                    if responses.send(response.clone()).await.is_err() {
-                        return Ok(());
-                    }
+            Some(Ok(renewal)) = renewals.join_next() => match renewal? {
+                Renewal::Decided(response) => response,
+                Renewal::Withheld(id) => {
+                    withheld.spawn(until_decidable(call.clone(), id));
+                    continue;
                 }
+            },
+            Some(Ok(id)) = withheld.join_next() => {
+                renewals.spawn(renewal(call.clone(), id));
+                continue;
             }
             () = &mut leader_lost => return Err(NO_LEADER),
             () = &mut must_end => return Err(call.context.ending(&permit).0.into()),
+        };
+
+        for _ in 0..pending.remove(&response.ID).unwrap_or(0) {
+            if responses.send(response.clone()).await.is_err() {
+                return Ok(());
+            }
         }
     }
     Ok(())
 }
 
-async fn renewal(call: Call, id: i64) -> Result<LeaseKeepAliveResponse, Fault> {
+/// What has become of a keepalive.
+enum Renewal {
+    Decided(LeaseKeepAliveResponse),
+    /// The lease was taken over, or belongs to a grant. The client gets no response meanwhile, as
+    /// in a partition. An error would end the stream of its other leases, and a TTL of zero would
+    /// make it revoke this one.
+    Withheld(i64),
+}
+
+async fn renewal(call: Call, id: i64) -> Result<Renewal, Fault> {
     // The header must not be newer than the renewal.
     let header = Some(call.current());
-    let ttl = match own_lease(&call, id).await {
-        Ok(lease) => renew(&call, lease).await?,
-        Err(fault) if fault == LEASE_NOT_FOUND => 0,
+    let decided = |ttl| Renewal::Decided(LeaseKeepAliveResponse { header, ID: id, TTL: ttl });
+    let lease = match own_lease(&call, id).await {
+        Ok(lease) => lease,
+        Err(fault) if fault == LEASE_NOT_FOUND => return Ok(decided(0)),
         Err(fault) => return Err(fault.of_read()),
     };
-    Ok(LeaseKeepAliveResponse { header, ID: id, TTL: ttl })
+
+    if call.context.refuses_keepalive(&call.requester(), lease).await? {
+        return Ok(Renewal::Withheld(id));
+    }
+    let promise = match call.context.node.keepalive(lease, call.timeout).await {
+        Err(RequestError::Unavailable(UnavailableReason::TakenOver)) => {
+            return Ok(Renewal::Withheld(id));
+        }
+        promise => promise.map_err(|error| Fault::from(error).of_read())?,
+    };
+    // The keepalive may have brought this node a newer state of the lease.
+    if call.context.refuses_keepalive(&call.requester(), lease).await? {
+        return Ok(Renewal::Withheld(id));
+    }
+    Ok(decided(renewed_ttl(&call, lease, promise).await?))
 }
 
-/// Withholds the response for as long as the lease takes no keepalives. An error would end the
-/// stream of the client's other leases, and a TTL of zero would make it revoke this one.
-async fn until_renewable(call: &Call, lease: LeaseId) {
-    let node = &call.context.node;
+/// Waits until a lease has ended or takes keepalives, and returns its id.
+async fn until_decidable(call: Call, id: i64) -> i64 {
+    let (node, lease) = (&call.context.node, lease_id(id));
     let mut changes = node.follow(Topic::Lease(lease));
-    while !node.view().machine.lease(lease).is_none_or(Lease::honours_keepalives) {
+    let is_withheld = |lease: &Lease| lease.is_taken_over() || !lease.honours_keepalives();
+    while node.view().machine.lease(lease).is_some_and(is_withheld) {
         changes.changed().await;
     }
+    id
 }
 
-/// Returns the time to live in seconds, or zero if the lease has ended.
-async fn renew(call: &Call, lease: LeaseId) -> Result<i64, Fault> {
-    let promise = loop {
-        if call.context.refuses_keepalive(&call.requester(), lease).await? {
-            until_renewable(call, lease).await;
-        }
-        let promise = call.context.node.keepalive(lease, call.timeout).await;
-        let promise = promise.map_err(|error| Fault::from(error).of_read())?;
-        if !call.context.refuses_keepalive(&call.requester(), lease).await? {
-            break promise;
-        }
-    };
+/// Returns the time to live in seconds after a keepalive, or zero if the lease has ended.
+async fn renewed_ttl(call: &Call, lease: LeaseId, promise: Option<Promise>) -> Result<i64, Fault> {
     let is_alive = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
 
     let permit = call.permit(vec![RequiredRight::Lease])?;
