@@ -1,6 +1,6 @@
 //! Simulates candidates behind agents, in the election of `candidates.rs`. An agent changes its
-//! member at will, restarts, and its requests arrive late or twice. `AgentCandidate`
-//! makes its decisions, and `lead_requests.rs` has the member's side.
+//! member at will and restarts, its disk hangs or fails, and its requests arrive late or twice.
+//! `AgentCandidate` makes its decisions, and `lead_requests.rs` has the member's side.
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,8 @@ struct Agent {
     start: u64,
     worker: Worker,
     candidate: AgentCandidate,
-    stored: Kept,
+    /// What the candidate's file says, unless it is marked or was never written.
+    stored: Option<Kept>,
     /// The true time and the step of each request that the program still waits for.
     open: BTreeMap<u64, Step>,
     /// The lease of the last step, and the member that has granted it.
@@ -55,7 +56,7 @@ impl Cluster {
                 start: 0,
                 worker: Worker(self.rng.next_u64()),
                 candidate: AgentCandidate::default(),
-                stored: Kept::default(),
+                stored: None,
                 open: BTreeMap::new(),
                 last_grant: None,
             });
@@ -75,18 +76,14 @@ impl Cluster {
             agent.candidate.finish(step, now);
         }
         match self.rng.below(24 * self.candidates.steadiness) {
-            0 | 1 => {
-                agent.candidate = AgentCandidate::resume(agent.stored, now);
-                agent.start += 1;
-                agent.open.clear();
-            }
+            0 | 1 => self.restart_agent(index, now),
             2 | 3 => agent.candidate.refused(true),
             4 => {
+                agent.candidate.give_up(None, now);
                 self.stop_agents_program(index);
-                self.give_up_identity(index);
             }
             5 => {
-                agent.candidate.worker_exited(agent.worker);
+                agent.candidate.worker_exited(agent.worker, now);
                 self.candidates.exits.insert(process_name(agent.worker), self.now);
                 agent.worker = Worker(self.rng.next_u64());
                 self.stop_agents_program(index);
@@ -94,12 +91,13 @@ impl Cluster {
             _ => {}
         }
 
-        if let AgentDuty::Leave(_) = self.candidates.agents.all[index].candidate.duty(now) {
-            self.give_up_identity(index);
-        }
+        self.do_agents_duty(index, now);
         let agent = &self.candidates.agents.all[index];
+        let is_leaving = agent.candidate.is_leaving();
         self.inherit(agent.member, HOST, &agent.clock.clone(), agent.start);
-        self.request_through_agent(index, now);
+        if !is_leaving {
+            self.request_through_agent(index, now);
+        }
         let pause_max = if self.rng.chance(1, 20) { 6 * SECOND } else { SECOND / 2 };
         let pause = self.rng.between(1_000, pause_max);
         self.plan(pause, SimEvent::Agent(index));
@@ -116,11 +114,41 @@ impl Cluster {
         }
     }
 
-    fn give_up_identity(&mut self, index: usize) {
-        self.send_from_agent(index, Method::Delete, Step::of(Span::ZERO), None);
+    fn restart_agent(&mut self, index: usize, now: Instant) {
+        let agent = &mut self.candidates.agents.all[index];
+        let resume = |kept| AgentCandidate::resume(kept, now);
+        agent.candidate = agent.stored.map(resume).unwrap_or_default();
+        agent.start += 1;
+        agent.open.clear();
+    }
+
+    /// Lets the candidate leave if that is due. The disk may hang, or refuse to mark its file.
+    fn do_agents_duty(&mut self, index: usize, now: Instant) {
+        let candidate = &mut self.candidates.agents.all[index].candidate;
+        if let AgentDuty::Leave(departure) = candidate.duty(now) {
+            candidate.give_up(departure, now);
+        }
+        if !candidate.is_leaving() {
+            return;
+        }
+        match self.rng.below(8) {
+            0 => self.candidates.count("departures delayed by disks"),
+            1 => {
+                candidate.marking_failed(self.rng.chance(1, 2));
+                self.candidates.count("departures refused by disks");
+            }
+            _ => self.release_from_agent(index),
+        }
+    }
+
+    fn release_from_agent(&mut self, index: usize) {
+        let candidate = std::mem::take(&mut self.candidates.agents.all[index].candidate);
+        if candidate.into_release().repeat_for.is_some() {
+            self.send_from_agent(index, Method::Delete, Step::of(Span::ZERO), None);
+        }
         let agent = &mut self.candidates.agents.all[index];
         agent.identities += 1;
-        agent.candidate = AgentCandidate::default();
+        agent.stored = None;
         agent.open.clear();
         agent.last_grant = None;
     }
@@ -130,8 +158,18 @@ impl Cluster {
         let length = Span::from_millis(self.rng.between(1, millis_max));
         let step = self.draw_ttl(Step::of(length));
         let agent = &mut self.candidates.agents.all[index];
-        let shorten = agent.candidate.begin(Some(agent.worker), step, now);
-        agent.stored = agent.candidate.kept();
+        let process = Some(process_name(agent.worker));
+        let shorten = agent.candidate.begin(Some(agent.worker), process, step, now);
+
+        // A request does not wait for a slow disk if the file covers its step.
+        let kept = agent.candidate.kept();
+        if agent.stored.is_none_or(|it| it.ttl < step.ttl()) || self.rng.chance(7, 8) {
+            agent.stored = Some(kept);
+        }
+        let is_stored = agent.stored.is_some_and(|it| it.shortening == kept.shortening);
+        let shortens = agent.candidate.orders_shortening(is_stored);
+        let shorten = shorten.filter(|_| shortens);
+        agent.candidate.sending();
         agent.open.insert(self.now, step);
 
         for _ in 0..if self.rng.chance(1, 8) { 2 } else { 1 } {
@@ -199,6 +237,15 @@ impl Cluster {
         }
     }
 
+    /// Tells an agent that another candidate leads, if its program still waits for the response.
+    pub(crate) fn agent_refused(&mut self, request: &LeadRequest) {
+        let agent = &mut self.candidates.agents.all[request.program];
+        if let Some(step) = agent.open.remove(&request.sent) {
+            agent.candidate.refused(false);
+            agent.candidate.finish(step, agent.clock.instant(self.now));
+        }
+    }
+
     /// Passes a step on to the program, if that still waits for it.
     pub(crate) fn agent_granted(
         &mut self,
@@ -212,6 +259,9 @@ impl Cluster {
         let now = agent.clock.instant(self.now);
         agent.candidate.granted(Some(agent.worker), step, CandidateLease::of(token, lease), now);
         agent.candidate.finish(step, now);
+        if !agent.candidate.may_pass_on() {
+            return self.candidates.count("steps withheld by agents");
+        }
 
         let until = agent
             .clock

@@ -122,7 +122,10 @@ impl Cluster {
             StepAction::Refuse(..) => {
                 self.candidates.count("steps refused");
                 self.oracle.steps.refused(self.now);
-                self.not_granted(&request);
+                match request.agent {
+                    Some(_) => self.agent_refused(&request),
+                    None => self.repeat_soon(request.program),
+                }
             }
             StepAction::Outdated(_) | StepAction::Left => self.not_granted(&request),
             _ if now >= request.deadline => self.not_granted(&request),

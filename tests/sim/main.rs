@@ -191,6 +191,8 @@ fn candidates_reach_their_cases() {
         ("leaders silent", 1),
         ("leaders kept through a restart", 1),
         ("leaders kept at another member", 1),
+        ("departures delayed by disks", 1),
+        ("departures refused by disks", 1),
         ("silences timed", 1),
         ("slow callers served", 1),
         ("inherited grants ended", 1),

@@ -302,7 +302,7 @@ impl Agent {
 
     fn intent(&self, caller: &Caller, call: &Call) -> Intent {
         let (relay, name) = call.relay();
-        let leads = || self.grants.candidates.leads(caller, name, call);
+        let leads = || steps::is_of_leader(&self.grants, caller, name, call);
         match call.usage() {
             Some(usage) if usage.is_for_holders(&call.query, leads) => Intent::Hold,
             Some(Usage::Step) => Intent::AcquireTimed,
@@ -333,7 +333,7 @@ impl Agent {
                 uplink.link(Health::Ready, Duration::ZERO).await.map(|_| plain("ready\n"))
             }
             Relay::Step => steps::respond(grants, workers, caller, name, call).await,
-            Relay::Probe => grants.candidates.probe(&call).await,
+            Relay::Probe => steps::probe(grants, &call).await,
             Relay::Lock if call.param("for").is_none() => Ok(uplink.forward(&call).await?.0),
             Relay::Lock | Relay::Unlock => {
                 locks::respond(grants, workers, caller, name, call).await

@@ -7,7 +7,8 @@
 //! | file | job |
 //! |---|---|
 //! | `local.rs` | serves the connections of callers |
-//! | `steps.rs` | names the candidates of `/v1/lead`, and lets them leave |
+//! | `steps.rs` | serves the requests of `/v1/lead` |
+//! | `candidates.rs` | keeps their candidates, and lets them leave |
 //! | `candidate_file.rs`, `file_writer.rs`, `step_files.rs` | keeps the candidates for a restart |
 //! | `locks.rs` | ends timed locks on time |
 //! | `linger.rs`, `owed.rs` | serves the remaining holders and sends releases after a stop signal |
@@ -16,6 +17,7 @@
 //! | `uplink.rs`, `search.rs`, `dial.rs`, `names.rs` | keeps a connection to a ready member |
 
 mod candidate_file;
+mod candidates;
 mod dial;
 mod file_writer;
 mod forward;
@@ -44,11 +46,11 @@ pub use self::local::Sockets;
 use crate::pki::{AgentToken, Urgency};
 use crate::sidecar::inherited;
 use crate::sidecar::workers::Dependents;
+use candidates::Candidates;
 use file_writer::FileWriter;
 use locks::Locks;
 use search::Dialer;
 use step_files::StepFiles;
-use steps::Candidates;
 use uplink::Uplink;
 
 /// The settings of an agent.

@@ -1,13 +1,13 @@
 //! Tests a candidate whose agent sends its requests to different replicas.
 
 use bytes::Bytes;
-use quorumd_base::{NodeId, Span, Token};
+use quorumd_base::{Instant, NodeId, Span, Token};
 use quorumd_testkit::caught_by;
 
 use crate::replica::tests::cluster::Cluster;
 use crate::replica::{
-    AgentCandidate, AgentDeparture, AgentDuty, AgentStep, CandidateLease, Step, StepAction,
-    StepRequest, Worker,
+    AgentCandidate, AgentDeparture, AgentDuty, AgentRelease, AgentStep, CandidateLease, Step,
+    StepAction, StepRequest, Worker,
 };
 use crate::state::Candidacy;
 
@@ -65,7 +65,7 @@ impl Agent {
     }
 
     fn step(&mut self, member: usize, step: Step, worker: Option<Worker>) -> Token {
-        let shorten = self.candidate.begin(worker, step, self.cluster.now);
+        let shorten = self.candidate.begin(worker, None, step, self.cluster.now);
         let lease = self.serve(member, step, shorten);
         self.candidate.granted(worker, step, Some(lease), self.cluster.now);
         self.candidate.finish(step, self.cluster.now);
@@ -147,7 +147,7 @@ fn a_late_request_shortens_no_later_step() {
     let mut agent = Agent::new();
     agent.step(0, LONG, None);
     agent.cluster.advance(Span::from_secs(24));
-    let late = agent.candidate.begin(None, SHORT, agent.cluster.now);
+    let late = agent.candidate.begin(None, None, SHORT, agent.cluster.now);
     assert!(late.is_some());
     assert_eq!(agent.candidate.lease_lasts(), LONG.ttl(), "the order may never arrive");
 
@@ -163,8 +163,8 @@ fn a_shortening_is_called_off_unless_it_was_stored_or_ordered() {
     agent.step(0, LONG, None);
     agent.cluster.advance(Span::from_secs(24));
     let now = agent.cluster.now;
-    assert!(agent.candidate.begin(None, SHORT, now).is_some());
-    agent.candidate.begin(None, LONG, now);
+    assert!(agent.candidate.begin(None, None, SHORT, now).is_some());
+    agent.candidate.begin(None, None, LONG, now);
 
     // The long step may now be granted under the old generation, which must therefore last.
     assert!(!agent.candidate.orders_shortening(false));
@@ -173,7 +173,7 @@ fn a_shortening_is_called_off_unless_it_was_stored_or_ordered() {
     agent.candidate.finish(SHORT, now);
     agent.candidate.finish(LONG, now);
 
-    assert!(agent.candidate.begin(None, SHORT, now).is_some());
+    assert!(agent.candidate.begin(None, None, SHORT, now).is_some());
     assert!(agent.candidate.orders_shortening(true));
     assert!(agent.candidate.orders_shortening(false));
     agent.restart();
@@ -201,7 +201,7 @@ fn a_restarted_agent_waits_for_the_longest_step() {
 
     let end = agent.cluster.now + LONG.ttl();
     assert_eq!(agent.duty(), AgentDuty::Stay(Some(end)));
-    assert_eq!(agent.candidate.duty(end), AgentDuty::Leave(AgentDeparture::Barred));
+    assert_eq!(agent.candidate.duty(end), AgentDuty::Leave(Some(AgentDeparture::Barred)));
 }
 caught_by!(AgentForgetsStep, a_restarted_agent_waits_for_the_longest_step());
 
@@ -212,10 +212,10 @@ fn an_exit_ends_no_step_before_one_that_has_named_another_process_or_none() {
         agent.step(0, LONG, Some(Worker(1)));
         agent.step(0, SHORT, later);
 
-        agent.candidate.worker_exited(Worker(2));
-        agent.candidate.worker_exited(Worker(1));
+        agent.candidate.worker_exited(Worker(2), agent.cluster.now);
+        agent.candidate.worker_exited(Worker(1), agent.cluster.now);
         let expected = match later {
-            Some(Worker(1)) => AgentDuty::Leave(AgentDeparture::Exited),
+            Some(Worker(1)) => AgentDuty::Leave(Some(AgentDeparture::Exited)),
             _ => AgentDuty::Stay(Some(agent.cluster.now + LONG.ttl())),
         };
         assert_eq!(agent.duty(), expected);
@@ -226,7 +226,49 @@ fn an_exit_ends_no_step_before_one_that_has_named_another_process_or_none() {
 fn a_request_that_is_not_granted_leaves_the_steps_to_their_process() {
     let mut agent = Agent::new();
     agent.step(0, LONG, Some(Worker(1)));
-    agent.candidate.begin(None, LONG, agent.cluster.now);
-    agent.candidate.worker_exited(Worker(1));
-    assert_eq!(agent.duty(), AgentDuty::Leave(AgentDeparture::Exited));
+    agent.candidate.begin(None, None, LONG, agent.cluster.now);
+    agent.candidate.worker_exited(Worker(1), agent.cluster.now);
+    assert_eq!(agent.duty(), AgentDuty::Leave(Some(AgentDeparture::Exited)));
+}
+
+#[test]
+fn only_an_abandoned_delete_outlasts_a_file_that_cannot_be_marked() {
+    let now = Instant::ZERO;
+    let silent = Some(AgentDeparture::Silent);
+    for (departure, is_awaited, is_owed) in
+        [(None, true, false), (None, false, true), (silent, false, false)]
+    {
+        let mut candidate = AgentCandidate::default();
+        candidate.begin(None, None, LONG, now);
+        candidate.give_up(departure, now);
+        assert!(!candidate.may_pass_on());
+
+        assert_eq!(candidate.marking_failed(is_awaited), is_owed);
+        assert_eq!(candidate.may_pass_on(), !is_owed);
+        assert_eq!(candidate.duty(now) == AgentDuty::Leave(None), is_owed);
+
+        candidate.begin(None, None, LONG, now);
+        assert!(candidate.may_pass_on(), "a later request takes the DELETE back");
+    }
+}
+
+#[test]
+fn a_stopping_agent_waits_only_for_a_lease_that_may_exist() {
+    let now = Instant::ZERO;
+    for repeat_for in [None, Some(LONG.ttl())] {
+        let mut candidate = AgentCandidate::default();
+        candidate.begin(None, None, LONG, now);
+        if repeat_for.is_some() {
+            candidate.sending();
+        }
+        candidate.dismiss_standby();
+        let departure = Some(AgentDeparture::Barred);
+        assert_eq!(candidate.duty(now), AgentDuty::Leave(departure));
+
+        candidate.give_up(departure, now);
+        assert_eq!(candidate.needs_agent(now), repeat_for.is_some());
+        assert_eq!(candidate.release_held_up_for(now), repeat_for);
+        assert!(!candidate.needs_agent(now + LONG.ttl()));
+        assert_eq!(candidate.into_release(), AgentRelease { departure, repeat_for });
+    }
 }

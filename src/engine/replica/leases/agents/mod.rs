@@ -1,8 +1,8 @@
 //! Decides the steps of candidates behind an agent, which may change its member at any time.
 //!
 //! Members remember nothing about such a candidate (`member.rs`), so a change moves nothing. The
-//! agent remembers the steps (`candidate.rs`). Each of its requests may reach a member at any later
-//! time. A step is safe because the queue entry outlasts it:
+//! agent remembers the candidate (`candidate.rs`) and its steps (`steps.rs`). Each of its requests
+//! may reach a member at any later time. A step is safe because the queue entry outlasts it:
 //!
 //! - The lease cannot expire, because it was renewed after the request arrived, and its deadline
 //!   covers the step.
@@ -23,3 +23,4 @@ mod agents_test;
 pub(crate) mod candidate;
 pub(crate) mod lock;
 pub(crate) mod member;
+pub(crate) mod steps;
