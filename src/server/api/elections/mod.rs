@@ -1,16 +1,29 @@
 //! Leader election: in steps with `/v1/lead`, and on a stream with `/v1/elections` (`election.rs`).
 //!
-//! `replica/leases/steps.rs` decides about steps. Start at `step.rs`, which carries that out for a
-//! request, as `handover.rs` does between requests. `agent.rs` has what differs for a candidate
-//! behind an agent, and `services/applications.rs` lists the candidates.
+//! `replica/leases/steps.rs` decides about steps. Start at `step.rs`.
+//!
+//! | file | job |
+//! |---|---|
+//! | `step.rs`, `candidate.rs` | reads a request, and serves a `DELETE` |
+//! | `local.rs`, `relayed.rs` | serves a step on this host, or behind an agent (`agent.rs`) |
+//! | `campaign.rs` | carries out the decisions for both |
+//! | `wait.rs`, `turn.rs`, `response.rs` | delays and words the response |
+//! | `reports.rs` | lists the candidates as services |
+//! | `handover.rs` | takes candidates out of their queues between requests |
 
 mod agent;
+mod campaign;
 mod candidate;
 pub(super) mod election;
 mod handover;
+mod local;
 mod probe;
+mod relayed;
+mod reports;
+mod response;
 mod step;
 pub(super) mod turn;
+mod wait;
 
 pub(super) use agent::is_queued;
 pub(super) use candidate::leave;

@@ -6,7 +6,7 @@ use quorumd_engine::replica::PromiseState;
 use quorumd_engine::state::{Bind, QueueKind, QueueName};
 
 use super::agent::with_note;
-use super::step::{leader, leads};
+use super::response::{leader, leads};
 use crate::api::context::Context;
 use crate::api::rights::permit::read_queue;
 use crate::node::{Clock, Consistency};

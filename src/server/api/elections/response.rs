@@ -1,0 +1,76 @@
+//! Words the responses of `/v1/lead`.
+
+use http::{Response, StatusCode};
+use quorumd_base::Token;
+use quorumd_client::messages::{LeadAnswer, Place};
+use quorumd_engine::state::QueueName;
+
+use super::campaign::{Campaign, Origin, Reason};
+use crate::api::context::views::entry_view;
+use crate::node::Node;
+use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::http::stream::Body;
+use crate::sidecar::workers::NamedPid;
+
+impl Campaign<'_> {
+    pub(super) fn grant(&self, token: Token) -> Response<Body> {
+        leads(&self.context.node, &self.candidate.queue, token, &self.pid)
+    }
+
+    pub(super) fn with_leader(&self, error: ApiError) -> ApiError {
+        error.with_leader(leader(&self.context.node, &self.candidate.queue))
+    }
+
+    pub(super) fn refusal(&self, origin: &impl Origin, reason: Reason) -> ApiError {
+        if let Some(obstacle) = origin.obstacle() {
+            return ApiError::step_refused(obstacle);
+        }
+        if let Reason::Outdated(_) = reason {
+            return ApiError::step_refused(
+                "the token is from before a restore or a recovery: the candidate gets a new one \
+                 when its steps have ended, or after DELETE",
+            );
+        }
+
+        let node = &self.context.node;
+        let Some(Place { node: Some(host), uid, pid, info, .. }) =
+            leader(node, &self.candidate.queue)
+        else {
+            return ApiError::step_refused("it is not this candidate's turn");
+        };
+        let mut detail = format!("another candidate is first in the queue, on {host}");
+        let are_processes =
+            self.candidate.id.is_none() && pid.is_some() && !info.starts_with("id=");
+        if are_processes && host == node.status().name && uid == Some(self.caller.uid) {
+            detail += "; each process is a candidate, so a script that runs curl needs \"id\"";
+        }
+        ApiError::step_refused(detail)
+    }
+}
+
+/// Returns the leader of an election, as far as this node knows.
+pub(super) fn leader(node: &Node, queue: &QueueName) -> Option<Place> {
+    let status = node.status();
+    if status.replica.behind.is_some() {
+        return None;
+    }
+
+    let view = node.view();
+    let holder = view.machine.holders(queue).pop()?;
+    Some(entry_view(&view, &status, queue.kind, &holder))
+}
+
+/// Returns the response for the leader that has this token.
+pub(super) fn leads(
+    node: &Node,
+    queue: &QueueName,
+    token: Token,
+    pid: &NamedPid,
+) -> Response<Body> {
+    let version = StoreVersion::of(&node.view());
+    let revision = version.revision.get();
+    let mut response = LeadAnswer::new(queue.name.clone(), token.get(), revision);
+    (response.watches_pid, response.pid_ignored) = pid.fields();
+    json(StatusCode::OK, &response, version)
+}
