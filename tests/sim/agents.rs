@@ -77,7 +77,8 @@ impl Cluster {
         }
         match self.rng.below(24 * self.candidates.steadiness) {
             0 | 1 => self.restart_agent(index, now),
-            2 | 3 => agent.candidate.refused(true),
+            2 => agent.candidate.refused(true),
+            3 => _ = agent.candidate.set_barred(self.rng.chance(3, 4)),
             4 => {
                 agent.candidate.give_up(None, now);
                 self.stop_agents_program(index);

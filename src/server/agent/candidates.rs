@@ -171,6 +171,15 @@ impl Candidates {
         });
     }
 
+    /// Lets the candidates with these identities leave when their steps have ended.
+    pub(super) fn set_barred(&self, identities: &[String]) {
+        for entry in lock(&self.table).values_mut() {
+            if entry.candidate.set_barred(identities.contains(&entry.names.identity)) {
+                entry.changed.notify_one();
+            }
+        }
+    }
+
     /// Lets all but the leaders leave. A member may have granted a step that was never passed on.
     pub(super) fn dismiss_standbys(&self) {
         self.keeps_only_leaders.store(true, Ordering::Relaxed);

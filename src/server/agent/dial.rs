@@ -97,6 +97,8 @@ pub(super) struct Session {
     /// What the members call this agent.
     pub(super) name: String,
     pub(super) token: AgentToken,
+    /// The candidates that may not lead, according to the last beat.
+    pub(super) barred: Vec<String>,
     beats: Incoming,
     /// hyper's task that sends the requests, until it has ended.
     dispatcher: Option<JoinHandle<hyper::Result<()>>>,
@@ -152,6 +154,7 @@ impl Session {
                 if !beat.cas.is_empty() {
                     self.cas = beat.cas.iter().filter_map(|pin| Pin::parse(pin)).collect();
                 }
+                self.barred = beat.barred;
                 self.received = beat.received.or(self.received);
                 if self.dispatcher.is_some() {
                     return Ok(beat.ready);
@@ -240,6 +243,7 @@ impl Session {
             cas,
             name: String::new(),
             token,
+            barred: Vec::new(),
             beats,
             dispatcher,
             unread: BytesMut::new(),

@@ -47,7 +47,7 @@ const BEATS_RESUME_WITHIN: Duration = Duration::from_millis(1_200);
 /// Knows where members may be.
 pub(super) struct Dialer {
     options: Options,
-    grants: Arc<Grants>,
+    pub(super) grants: Arc<Grants>,
     names: MemberNames,
     /// The first lookups of the configured names, until a search has waited for them.
     lookups: Vec<JoinHandle<()>>,

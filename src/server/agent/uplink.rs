@@ -123,6 +123,7 @@ impl Uplink {
     async fn follow(&self, mut session: Session, dialer: &mut Dialer) -> Session {
         loop {
             let mut health = self.next_health(&mut session, Health::Ready).await;
+            dialer.grants.candidates.set_barred(&session.barred);
             let has_new_token = dialer.has_new_token(&session);
             if health == Some(Health::Ready) && !has_new_token {
                 continue;

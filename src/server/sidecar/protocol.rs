@@ -71,6 +71,9 @@ pub struct Beat {
     /// after a change. Version 0.7.0 does not send it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub received: Option<u64>,
+    /// The identities of the agent's candidates that a pause or a move keeps from leading.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub barred: Vec<String>,
 }
 
 /// What an agent adds to a request of its candidate.

@@ -250,6 +250,17 @@ fn a_pause_after_a_restart_waits_for_a_step_that_fills_its_lease() {
 }
 
 #[test]
+fn a_pause_waits_for_the_step_of_a_sleeping_leader_and_not_for_its_ttl() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let end = Instant::now() + Duration::from_secs(1);
+    token(&cluster, 0, "for=1s&ttl=1h");
+
+    expect_ctl(&cluster.nodes[0].admin_socket(), 0, "pause election/billing");
+    wait_until("nobody leads", || election(&cluster, 0)["leader"].is_null().then_some(()));
+    assert!(Instant::now() >= end);
+}
+
+#[test]
 fn a_renewal_that_waits_for_a_quorum_does_not_undo_a_delete() {
     let cluster = Cluster::with(&Options { proxied: true, ..Options::default() });
     let network = cluster.network.as_ref().unwrap();

@@ -1,7 +1,8 @@
-//! Tells agents that this member is alive, and whether they should stay.
+//! Tells agents that this member is alive, whether they should stay, and which of their candidates
+//! must hand over.
 //!
-//! One task encodes the beat for all agents, so that of an idle agent costs only a timer and a
-//! write.
+//! One task encodes the beat for all agents, so that of an idle agent costs little more than a
+//! timer and a write.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -14,6 +15,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::api::context::Context;
+use crate::api::elections::barred_candidates;
 use crate::api::health::check_ready;
 use crate::enroll::split_block;
 use crate::node::Topic;
@@ -23,6 +25,8 @@ use crate::sidecar::protocol::{BEAT_EVERY, Beat};
 
 /// Keeps a beat far below the size that agents accept, whatever `tls.ca` contains.
 const CAS_MAX: usize = 256;
+/// The same for barred candidates. Those that leave make room for the others.
+const BARRED_MAX: usize = 256;
 
 /// What this member tells all agents.
 #[derive(Default, PartialEq)]
@@ -93,6 +97,7 @@ pub(super) fn stream(
     bytes: Arc<ByteCounts>,
 ) -> Response<Body> {
     let mut name = context.agent.as_ref().map(|agent| agent.name.clone());
+    let context = context.clone();
     let body = Body::stream(|sender| async move {
         loop {
             let name = name.take().unwrap_or_default();
@@ -102,11 +107,15 @@ pub(super) fn stream(
 
             while timeout(BEAT_EVERY, news.changed()).await.is_err() {
                 let reported = received.replace(bytes.read());
-                let encoded = if received == reported {
+                let ready = news.borrow().beat.ready;
+                // A member that is not ready may not know that a pause is over.
+                let barred = barred_candidates(&context, if ready { BARRED_MAX } else { 0 });
+                let encoded = if received == reported && barred.is_empty() {
                     news.borrow().repeated.clone()
                 } else {
-                    let ready = news.borrow().beat.ready;
-                    Framing::Ndjson.encode(None, &Beat { ready, received, ..Beat::default() })
+                    let received = received.filter(|_| received != reported);
+                    let beat = Beat { ready, received, barred, ..Beat::default() };
+                    Framing::Ndjson.encode(None, &beat)
                 };
                 sender.send(encoded).await;
             }

@@ -4,7 +4,7 @@
 
 use http::Response;
 use quorumd_base::limits;
-use quorumd_client::messages::{EndReason, ServiceId};
+use quorumd_client::messages::{EndReason, ServiceId, ServiceKind};
 use quorumd_engine::replica::{AgentDeparture, Departure};
 use quorumd_engine::state::{Candidate, Operation, QueueKind, QueueName, StateMachine};
 
@@ -56,6 +56,23 @@ pub(super) fn obstacle(
     machine: &StateMachine,
 ) -> Option<String> {
     applications::obstacle(machine, &context.agent.as_ref()?.name, service)
+}
+
+/// Returns the identities of at most `max` candidates of an agent that may not lead.
+pub(crate) fn barred_candidates(context: &Context, max: usize) -> Vec<String> {
+    let host = context.node.owner();
+    let machine = &context.node.view().machine;
+    // Many agents can have one name, and would each look at the candidates of all.
+    if machine.candidates(host).next().is_none() || !applications::has_pause_or_move(machine) {
+        return Vec::new();
+    }
+
+    let barred = machine.candidates(host).filter_map(|Candidate { queue, lease, .. }| {
+        let name = String::from_utf8_lossy(&queue.name).into_owned();
+        obstacle(context, &ServiceId { kind: ServiceKind::Election, name }, machine)?;
+        lease.candidate().map(str::to_owned)
+    });
+    barred.take(max).collect()
 }
 
 /// Returns the write for a `DELETE`. A further lock under the same lease keeps the entry, as it

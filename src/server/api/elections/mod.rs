@@ -25,7 +25,7 @@ mod step;
 pub(super) mod turn;
 mod wait;
 
-pub(super) use agent::is_queued;
+pub(super) use agent::{barred_candidates, is_queued};
 pub(super) use candidate::leave;
 pub(super) use handover::hand_over;
 pub(super) use probe::{check, get};

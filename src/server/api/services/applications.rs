@@ -5,10 +5,10 @@
 
 use std::time::{Duration, SystemTime};
 
-use quorumd_base::Span;
+use quorumd_base::{MOVE_PREFIX, PAUSE_PREFIX, Span};
 use quorumd_client::messages::{CandidateState, DurationText, Exclusion, ServiceId, ServiceReport};
 use quorumd_engine::replica::RequestError;
-use quorumd_engine::state::{Candidate, Condition, Lease, Operation, StateMachine};
+use quorumd_engine::state::{Candidate, Condition, Lease, Operation, Selection, StateMachine};
 use quorumd_support::os::{millis_since_1970, time_text};
 
 use super::facts::{self, report_key, report_of};
@@ -29,6 +29,16 @@ pub(crate) fn obstacle(machine: &StateMachine, host: &str, id: &ServiceId) -> Op
     let exclusion =
         Exclusion::of(host, pause.as_deref(), &facts::drained(machine), target.as_deref());
     Some(exclusion?.describe("the election"))
+}
+
+/// Returns true if anything in the cluster is paused, or is being moved.
+pub(crate) fn has_pause_or_move(machine: &StateMachine) -> bool {
+    [PAUSE_PREFIX, MOVE_PREFIX].into_iter().any(|prefix| {
+        let selection = Selection::Prefix(prefix.into());
+        machine
+            .records(&selection, None, machine.revision())
+            .is_ok_and(|mut it| it.next().is_some())
+    })
 }
 
 fn is_listed(node: &Node, id: &ServiceId) -> bool {

@@ -272,3 +272,18 @@ fn a_stopping_agent_waits_only_for_a_lease_that_may_exist() {
         assert_eq!(candidate.into_release(), AgentRelease { departure, repeat_for });
     }
 }
+
+#[test]
+fn a_barred_leader_leaves_after_its_step_without_a_further_request() {
+    let mut agent = Agent::new();
+    let (began, ttl) = (agent.cluster.now, Span::from_secs(40));
+    agent.step(0, SHORT.with_ttl(ttl).unwrap(), None);
+
+    agent.candidate.set_barred(true);
+    let end = began + Span::from_millis(1_125);
+    assert_eq!(agent.duty(), AgentDuty::Stay(Some(end)));
+    assert_eq!(agent.candidate.duty(end), AgentDuty::Leave(Some(AgentDeparture::Barred)));
+
+    agent.candidate.set_barred(false);
+    assert_eq!(agent.candidate.duty(end), AgentDuty::Stay(Some(began + ttl)));
+}

@@ -26,6 +26,8 @@ pub struct AgentCandidate {
     phase: Phase,
     /// True if it must leave its queue when its steps have ended.
     must_leave: bool,
+    /// The same, for as long as the member's beats say so.
+    is_barred: bool,
     /// The process that was named last, also as its lease would name it.
     named: Option<(Worker, String)>,
 }
@@ -157,7 +159,7 @@ impl AgentCandidate {
     ) {
         self.steps.granted(worker, step, lease, now);
         self.standing = Standing::Leading;
-        self.must_leave = false;
+        (self.must_leave, self.is_barred) = (false, false);
     }
 
     /// Returns false if a release is on its way, or will be.
@@ -194,6 +196,12 @@ impl AgentCandidate {
     /// Lets the candidate leave unless it leads, because the agent is about to stop.
     pub fn dismiss_standby(&mut self) {
         self.must_leave |= !self.leads();
+    }
+
+    /// Notes whether a pause or a move keeps the candidate from leading. Its next request would
+    /// tell that too, but may be almost a whole time to live away. Returns true if this is news.
+    pub fn set_barred(&mut self, is_barred: bool) -> bool {
+        std::mem::replace(&mut self.is_barred, is_barred) != is_barred
     }
 
     /// Returns true if the exit of this process would end a step or a wait.
@@ -283,7 +291,7 @@ impl AgentCandidate {
     /// Returns when and why the candidate leaves, unless it calls again.
     fn departure(&self) -> Option<(Instant, AgentDeparture)> {
         let end = self.steps.end();
-        if self.must_leave {
+        if self.must_leave || self.is_barred {
             Some((end.work, AgentDeparture::Barred))
         } else if self.steps.has_exited() {
             Some((end.stays_until, AgentDeparture::Exited))
