@@ -1037,7 +1037,8 @@ paths:
           in: query
           description: >-
             Names the candidate within its user and host. Without it, the candidate is the calling
-            process. Required on a TCP port.
+            process. Required on a TCP port. While the process in `pid` has a step, callers other
+            than that process and its descendants get 409.
           schema: {type: string, minLength: 1, maxLength: 256}
         - name: value
           in: query
@@ -1069,7 +1070,9 @@ paths:
       parameters:
         - name: id
           in: query
-          description: The candidate, as in its requests for steps.
+          description: >-
+            The candidate, as in its requests for steps. While the process in their `pid` has a
+            step, callers other than that process and its descendants get 409.
           schema: {type: string, minLength: 1, maxLength: 256}
         - {$ref: "#/components/parameters/timeout"}
       responses:

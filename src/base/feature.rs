@@ -83,6 +83,8 @@ features! {
     Owners = 7,
     /// A candidate can choose its time to live, so its step may last almost as long as its lease.
     CandidateTtls = 8,
+    /// The lease of a candidate has the length and the processes of its steps.
+    StepBounds = 9,
     /// The header of a backup has the id of its cluster.
     IdentifiedBackups = 9,
     /// Any empty voter can create the cluster, at the request of an operator.

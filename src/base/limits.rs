@@ -201,6 +201,9 @@ pub const STORED_TTL_MAX: Span = Span::from_secs(9_000_000_000);
 pub const TTL_DEFAULT: Span = Span::from_secs(10);
 /// Maximum length of a step or a timed lock. Its lease must stay below [`TTL_MAX`].
 pub const STEP_MAX: Span = Span::from_secs(12 * 60 * 60);
+/// Maximum number of processes that are remembered to have steps under one `id`. Each of them is a
+/// descendant of the one before.
+pub const STEP_PROCESSES_MAX: usize = 8;
 /// Minimum time to live that a candidate can choose.
 pub const CANDIDATE_TTL_MIN: Span = Span::from_secs(2);
 /// Minimum time to live of a candidate before its first step, so that it outlasts an election.

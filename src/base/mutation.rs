@@ -279,6 +279,8 @@ mutations! {
     RestartAssumesSpareTime,
     /// Short leases expire during an announced restart.
     RestartEndsLeases,
+    /// A restarted sidecar does not know which process has a step.
+    RestartForgetsProcess,
     /// A restarted daemon hands over during a step that its earlier boot has granted.
     RestartForgetsStep,
     /// A stopping daemon does not wait for a holder that polls late.
@@ -297,6 +299,8 @@ mutations! {
     SaveLosesRow,
     /// A state is saved up to an entry that is not durable yet, if it has replaced a durable one.
     SaveTrustsReplacedEntry,
+    /// A process is served under an `id` under which another one has a step.
+    SharedIdServed,
     /// A shared queue entry acquires the lock together with other shared queue entries, although an
     /// exclusive one is ahead of it.
     SharedOvertakes,

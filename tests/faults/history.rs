@@ -92,6 +92,12 @@ pub enum Event {
         #[serde(default)]
         is_owned: bool,
     },
+    /// A process was granted a step under another one's queue entry, or has released that entry.
+    TwinServed {
+        name: String,
+        token: u64,
+        process: u32,
+    },
     /// That request of an owner has failed. If it was granted after all, it is over by this time.
     NotExtended {
         name: String,

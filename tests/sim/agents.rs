@@ -2,15 +2,17 @@
 //! member at will and restarts, its disk hangs or fails, and its requests arrive late or twice.
 //! `AgentCandidate` makes its decisions, and `lead_requests.rs` has the member's side.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorumd_base::{Instant, LeaseId, NodeId, Span, Token};
 use quorumd_engine::replica::{
-    AgentCandidate, AgentDuty, AgentStep, CandidateLease, Kept, Step, StepRequest, Worker,
+    AgentCandidate, AgentDuty, AgentStep, CandidateLease, Kept, Step, StepCaller, StepRequest,
+    Worker,
 };
 use quorumd_engine::state::{Candidacy, Lease};
 
+use crate::candidates::admit;
 use crate::clocks::{Clock, DRIFT_PPM_MAX};
 use crate::cluster::{Cluster, SimEvent};
 use crate::inherited::{owner, process_name};
@@ -28,19 +30,21 @@ pub struct Agents {
     sent: u64,
 }
 
-/// An agent with one program.
+/// An agent with one program, whose twin has the same `id`.
 #[derive(Debug)]
 struct Agent {
     clock: Clock,
     member: usize,
     identities: u64,
     start: u64,
+    /// The copy that was last granted a step, and the other one.
     worker: Worker,
+    twin: Worker,
     candidate: AgentCandidate,
     /// What the candidate's file says, unless it is marked or was never written.
     stored: Option<Kept>,
-    /// The true time and the step of each request that the program still waits for.
-    open: BTreeMap<u64, Step>,
+    /// The true time, the step and the process of each request whose caller still waits.
+    open: BTreeMap<u64, (Step, Worker)>,
     /// The lease of the last step, and the member that has granted it.
     last_grant: Option<(LeaseId, usize)>,
 }
@@ -55,6 +59,7 @@ impl Cluster {
                 identities: 0,
                 start: 0,
                 worker: Worker(self.rng.next_u64()),
+                twin: Worker(self.rng.next_u64()),
                 candidate: AgentCandidate::default(),
                 stored: None,
                 open: BTreeMap::new(),
@@ -72,20 +77,18 @@ impl Cluster {
 
         let agent = &mut self.candidates.agents.all[index];
         let now = agent.clock.instant(self.now);
-        for (_, step) in agent.open.extract_if(.., |&sent, _| sent + SECOND < self.now) {
+        for (_, (step, _)) in agent.open.extract_if(.., |&sent, _| sent + SECOND < self.now) {
             agent.candidate.finish(step, now);
         }
         match self.rng.below(24 * self.candidates.steadiness) {
             0 | 1 => self.restart_agent(index, now),
             2 => agent.candidate.refused(true),
             3 => _ = agent.candidate.set_barred(self.rng.chance(3, 4)),
-            4 => {
-                agent.candidate.give_up(None, now);
-                self.stop_agents_program(index);
-            }
+            4 => self.leave_through_agent(index, now),
             5 => {
                 agent.candidate.worker_exited(agent.worker, now);
                 self.candidates.exits.insert(process_name(agent.worker), self.now);
+                self.candidates.one_process.exited(agent.worker);
                 agent.worker = Worker(self.rng.next_u64());
                 self.stop_agents_program(index);
             }
@@ -107,7 +110,7 @@ impl Cluster {
     fn stop_agents_program(&mut self, index: usize) {
         self.oracle.steps.leaves(&self.identity_at(index));
         let agent = &mut self.candidates.agents.all[index];
-        for step in std::mem::take(&mut agent.open).into_values() {
+        for (step, _) in std::mem::take(&mut agent.open).into_values() {
             agent.candidate.finish(step, agent.clock.instant(self.now));
         }
         if let Some((lease, _)) = agent.last_grant {
@@ -115,10 +118,32 @@ impl Cluster {
         }
     }
 
+    /// Lets the program or its twin call. Returns that process, unless the agent refuses it.
+    fn call_agent(&mut self, index: usize, now: Instant) -> Option<Worker> {
+        let agent = &self.candidates.agents.all[index];
+        let worker = if self.rng.chance(1, 6) { agent.twin } else { agent.worker };
+        let decide = |caller: &StepCaller| agent.candidate.admit(caller, now);
+        if admit(&mut StepCaller::default(), &[worker].into(), &self.candidates.exits, decide) {
+            return Some(worker);
+        }
+        self.candidates.count("twins refused by agents");
+        None
+    }
+
+    fn leave_through_agent(&mut self, index: usize, now: Instant) {
+        let Some(worker) = self.call_agent(index, now) else { return };
+        let agent = &mut self.candidates.agents.all[index];
+        agent.candidate.give_up(None, now);
+        if let Some((lease, _)) = agent.last_grant {
+            self.check_lineage(lease, &[worker].into());
+        }
+        self.stop_agents_program(index);
+    }
+
     fn restart_agent(&mut self, index: usize, now: Instant) {
         let agent = &mut self.candidates.agents.all[index];
         let resume = |kept| AgentCandidate::resume(kept, now);
-        agent.candidate = agent.stored.map(resume).unwrap_or_default();
+        agent.candidate = agent.stored.clone().map(resume).unwrap_or_default();
         agent.start += 1;
         agent.open.clear();
     }
@@ -145,7 +170,7 @@ impl Cluster {
     fn release_from_agent(&mut self, index: usize) {
         let candidate = std::mem::take(&mut self.candidates.agents.all[index].candidate);
         if candidate.into_release().repeat_for.is_some() {
-            self.send_from_agent(index, Method::Delete, Step::of(Span::ZERO), None);
+            self.send_from_agent(index, Method::Delete, Step::of(Span::ZERO), None, None);
         }
         let agent = &mut self.candidates.agents.all[index];
         agent.identities += 1;
@@ -155,26 +180,26 @@ impl Cluster {
     }
 
     fn request_through_agent(&mut self, index: usize, now: Instant) {
+        let Some(worker) = self.call_agent(index, now) else { return };
         let millis_max = if self.rng.chance(1, 8) { 8_000 } else { 1_000 };
         let length = Span::from_millis(self.rng.between(1, millis_max));
         let step = self.draw_ttl(Step::of(length));
         let agent = &mut self.candidates.agents.all[index];
-        let process = Some(process_name(agent.worker));
-        let shorten = agent.candidate.begin(Some(agent.worker), process, step, now);
+        let shorten = agent.candidate.begin(&naming(worker), step, now);
 
         // A request does not wait for a slow disk if the file covers its step.
         let kept = agent.candidate.kept();
-        if agent.stored.is_none_or(|it| it.ttl < step.ttl()) || self.rng.chance(7, 8) {
-            agent.stored = Some(kept);
+        if agent.stored.as_ref().is_none_or(|it| !it.covers(step)) || self.rng.chance(7, 8) {
+            agent.stored = Some(kept.clone());
         }
-        let is_stored = agent.stored.is_some_and(|it| it.shortening == kept.shortening);
+        let is_stored = agent.stored.as_ref().is_some_and(|it| it.shortening == kept.shortening);
         let shortens = agent.candidate.orders_shortening(is_stored);
         let shorten = shorten.filter(|_| shortens);
         agent.candidate.sending();
-        agent.open.insert(self.now, step);
+        agent.open.insert(self.now, (step, worker));
 
         for _ in 0..if self.rng.chance(1, 8) { 2 } else { 1 } {
-            self.send_from_agent(index, Method::Post, step, shorten);
+            self.send_from_agent(index, Method::Post, step, Some(worker), shorten);
         }
     }
 
@@ -187,6 +212,7 @@ impl Cluster {
         index: usize,
         method: Method,
         step: Step,
+        worker: Option<Worker>,
         shorten: Option<CandidateLease>,
     ) {
         let agent = &self.candidates.agents.all[index];
@@ -198,7 +224,8 @@ impl Cluster {
             uid: 8,
             info: String::new(),
             value: Bytes::new(),
-            owner: Some(Box::new(owner(&agent.clock, agent.start, Some(agent.worker)))),
+            owner: Some(Box::new(owner(&agent.clock, agent.start, worker))),
+            bounds: None,
         };
         let request = LeadRequest {
             program: index,
@@ -209,8 +236,10 @@ impl Cluster {
                 step,
                 arrived: Instant::ZERO,
                 value: None,
-                worker: None,
+                caller: StepCaller::default(),
             },
+            lineage: BTreeSet::new(),
+            is_of_twin: false,
             sent: self.now,
             deadline: Instant::ZERO,
         };
@@ -241,7 +270,7 @@ impl Cluster {
     /// Tells an agent that another candidate leads, if its program still waits for the response.
     pub(crate) fn agent_refused(&mut self, request: &LeadRequest) {
         let agent = &mut self.candidates.agents.all[request.program];
-        if let Some(step) = agent.open.remove(&request.sent) {
+        if let Some((step, _)) = agent.open.remove(&request.sent) {
             agent.candidate.refused(false);
             agent.candidate.finish(step, agent.clock.instant(self.now));
         }
@@ -256,12 +285,21 @@ impl Cluster {
         token: Token,
     ) {
         let agent = &mut self.candidates.agents.all[request.program];
-        let Some(step) = agent.open.remove(&request.sent) else { return };
+        let Some((step, worker)) = agent.open.remove(&request.sent) else { return };
         let now = agent.clock.instant(self.now);
-        agent.candidate.granted(Some(agent.worker), step, CandidateLease::of(token, lease), now);
+        let (described, lineage) = (CandidateLease::of(token, lease), [worker].into());
+        let decide = |caller: &StepCaller| agent.candidate.granted(caller, step, described, now);
+        let is_admitted = admit(&mut naming(worker), &lineage, &self.candidates.exits, decide);
         agent.candidate.finish(step, now);
-        if !agent.candidate.may_pass_on() {
+        if !is_admitted || !agent.candidate.may_pass_on() {
             return self.candidates.count("steps withheld by agents");
+        }
+        let kept = agent.candidate.kept();
+        if agent.stored.as_ref().is_none_or(|it| !it.names_processes_of(kept)) {
+            agent.stored = Some(kept.clone());
+        }
+        if worker == agent.twin {
+            (agent.worker, agent.twin) = (agent.twin, agent.worker);
         }
 
         let until = agent
@@ -281,5 +319,11 @@ impl Cluster {
             self.oracle.steps.granted(self.now, identity, lease.id, token, until);
         }
         self.oracle.holders.promised(self.now, lease.id, until);
+        self.check_lineage(lease.id, &lineage);
+        self.candidates.one_process.granted(lease.id, Some(worker), until);
     }
+}
+
+fn naming(worker: Worker) -> StepCaller {
+    StepCaller::new(Some(worker), Some(process_name(worker)))
 }

@@ -1,11 +1,12 @@
 //! Simulates programs that lead an election with `POST /v1/lead`. They vary their steps, fall
-//! silent, fork, exit and leave. `lead_requests.rs` has the daemon's side.
+//! silent, fork, exit and leave, and a twin uses their `id`. `lead_requests.rs` has the daemon's
+//! side.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorumd_base::{LeaseId, Span, Token};
-use quorumd_engine::replica::{Step, StepRequest, Ticket, Worker};
+use quorumd_base::{Feature, LeaseId, Span, Token};
+use quorumd_engine::replica::{Kinship, Objection, Step, StepCaller, StepRequest, Ticket, Worker};
 use quorumd_engine::state::Candidacy;
 
 use crate::agent_locks::AgentLocks;
@@ -13,9 +14,11 @@ use crate::agents::Agents;
 use crate::cluster::{Cluster, SimEvent};
 use crate::inherited::{owner, process_name};
 use crate::invariants::grants_end::{Grant, GrantsEnd};
+use crate::invariants::one_process::OneProcess;
 use crate::invariants::steps_exclusive::keeps_entry_for;
 use crate::lead_requests::{LeadRequest, Method, Submitted};
 use crate::timed_locks::TimedCallers;
+use crate::workload::read;
 
 const SECOND: u64 = 1_000_000;
 
@@ -39,6 +42,7 @@ pub struct Candidates {
     /// The true time at which each process has exited.
     pub exits: BTreeMap<String, u64>,
     pub grants: GrantsEnd,
+    pub one_process: OneProcess,
     /// How often each case was reached.
     pub counts: BTreeMap<&'static str, u64>,
 }
@@ -57,6 +61,44 @@ struct Program {
     last_grant: Option<(LeaseId, u64)>,
     /// What its requests name in `pid`.
     worker: Option<Worker>,
+    /// Its ancestors that have named themselves in `pid`.
+    ancestors: BTreeSet<Worker>,
+    /// True if its last step was granted in a format that tells a restarted daemon the process.
+    may_have_twin: bool,
+}
+
+/// Returns what the kernel says about a caller and a process.
+pub fn kinship(
+    process: &str,
+    lineage: &BTreeSet<Worker>,
+    exits: &BTreeMap<String, u64>,
+) -> Kinship {
+    if exits.contains_key(process) {
+        Kinship::Survivor
+    } else if lineage.iter().any(|&worker| process_name(worker) == process) {
+        Kinship::Possible
+    } else {
+        Kinship::Stranger
+    }
+}
+
+/// Repeats a decision until it needs no look-up. Returns true if the caller is admitted.
+pub fn admit(
+    caller: &mut StepCaller,
+    lineage: &BTreeSet<Worker>,
+    exits: &BTreeMap<String, u64>,
+    mut decide: impl FnMut(&StepCaller) -> Result<(), Objection>,
+) -> bool {
+    loop {
+        match decide(caller) {
+            Ok(()) => return true,
+            Err(Objection::InUseBy(_)) => return false,
+            Err(Objection::LookUp(process)) => {
+                let kinship = kinship(&process, lineage, exits);
+                caller.learn(process, kinship);
+            }
+        }
+    }
 }
 
 impl Program {
@@ -64,6 +106,8 @@ impl Program {
         self.starts += 1;
         self.last_grant = None;
         self.worker = None;
+        self.ancestors.clear();
+        self.may_have_twin = false;
     }
 }
 
@@ -102,6 +146,8 @@ impl Cluster {
                 period,
                 last_grant: None,
                 worker,
+                ancestors: BTreeSet::new(),
+                may_have_twin: false,
             };
             self.candidates.programs.push(new);
             self.repeat_soon(program);
@@ -154,9 +200,17 @@ impl Cluster {
             return self.repeat_soon(program);
         }
 
-        let step = self.draw_step(program);
+        let Program { worker, ref ancestors, may_have_twin, .. } =
+            self.candidates.programs[program];
+        let is_of_twin = may_have_twin && !self.candidates.are_slow && self.rng.chance(1, 12);
+        let mut lineage = if is_of_twin { BTreeSet::new() } else { ancestors.clone() };
+        let worker = if is_of_twin { self.draw_worker() } else { worker };
+        lineage.extend(worker);
+
+        let step = self.draw_step(program, worker);
         let identity = &step.candidacy.identity;
-        let leaves = self.rng.chance(1, 12 * self.candidates.steadiness);
+        let leaves =
+            self.rng.chance(1, if is_of_twin { 3 } else { 12 * self.candidates.steadiness });
         let method = if leaves { Method::Delete } else { Method::Post };
         self.log(|| format!("{identity} asks n{}: {method:?} {step:?}", self.nodes[host].id));
         if let Some((lease, _)) = last_grant {
@@ -164,24 +218,46 @@ impl Cluster {
         }
         match method {
             Method::Post => self.oracle.steps.requested(self.now, identity, step.step),
-            Method::Delete => {
-                self.oracle.steps.leaves(identity);
-                if let Some((lease, _)) = last_grant {
-                    self.oracle.holders.forget_promise(lease);
-                    self.candidates.grants.released(lease);
-                }
-            }
+            // The program knows nothing of this request, and goes on with its work.
+            Method::Delete if is_of_twin => {}
+            Method::Delete => self.stop_program(identity, last_grant.map(|(lease, _)| lease)),
         }
 
         let deadline = self.deadline(host);
         self.begin_lead(
             host,
-            LeadRequest { program, agent: None, method, step, sent: self.now, deadline },
+            LeadRequest {
+                program,
+                agent: None,
+                method,
+                step,
+                lineage,
+                is_of_twin,
+                sent: self.now,
+                deadline,
+            },
         );
     }
 
-    fn draw_step(&mut self, program: usize) -> StepRequest {
-        let Program { host, starts, step_millis_max, chooses_ttl, worker, .. } =
+    /// Records that nobody relies on the steps of a candidate any more.
+    pub(crate) fn stop_program(&mut self, identity: &str, lease: Option<LeaseId>) {
+        self.oracle.steps.leaves(identity);
+        if let Some(lease) = lease {
+            self.oracle.holders.forget_promise(lease);
+            self.candidates.grants.released(lease);
+            self.candidates.one_process.leaves(lease);
+        }
+    }
+
+    /// Checks a caller that a sidecar serves.
+    pub(crate) fn check_lineage(&self, lease: LeaseId, lineage: &BTreeSet<Worker>) {
+        if !self.oracle.holders.is_disabled {
+            self.candidates.one_process.served(self.now, lease, lineage);
+        }
+    }
+
+    fn draw_step(&mut self, program: usize, worker: Option<Worker>) -> StepRequest {
+        let Program { host, starts, step_millis_max, chooses_ttl, .. } =
             self.candidates.programs[program];
         let mut step = Step::of(Span::from_millis(self.rng.between(1, step_millis_max)));
         if chooses_ttl {
@@ -198,13 +274,14 @@ impl Cluster {
             info: String::new(),
             value: value.clone().unwrap_or_default(),
             owner: worker.map(|_| Box::new(owner(&node.clock, node.boot, worker))),
+            bounds: None,
         };
         StepRequest {
             candidacy,
             step,
             arrived: self.nodes[host].clock.instant(self.now),
             value,
-            worker,
+            caller: StepCaller::new(worker, worker.map(process_name)),
         }
     }
 
@@ -243,6 +320,7 @@ impl Cluster {
     pub(crate) fn exit_worker(&mut self, host: usize, worker: Worker) -> u64 {
         self.log(|| format!("{worker:?} exits"));
         self.candidates.exits.insert(process_name(worker), self.now);
+        self.candidates.one_process.exited(worker);
         let left = self.candidates.grants.exited(self.now, worker);
         for &(lease, until) in &left {
             self.oracle.holders.shorten_promise(lease, until);
@@ -268,6 +346,14 @@ impl Cluster {
     pub(crate) fn step_granted(&mut self, request: &LeadRequest, lease: LeaseId, token: Token) {
         let program = &mut self.candidates.programs[request.program];
         let host = &self.nodes[program.host];
+        let worker = request.step.caller.worker;
+        if request.is_of_twin {
+            // The twin goes on in the place of the program, which lives on in silence.
+            program.worker = worker;
+            program.ancestors.clear();
+        }
+        let view = &host.process.as_ref().expect("it grants a step").view;
+        program.may_have_twin = Feature::StepBounds.is_in(read(view).machine.format());
         let former = program.last_grant.replace((lease, host.boot));
         if former.is_some_and(|(former, boot)| former == lease && boot != host.boot) {
             self.candidates.count("leaders kept through a restart");
@@ -285,7 +371,8 @@ impl Cluster {
         self.oracle.steps.leads(self.now, request.step.step);
         self.oracle.holders.promised(self.now, lease, until);
         let gone_by = self.now + keeps_entry_for(request.step.step);
-        let worker = request.step.worker;
+        self.check_lineage(lease, &request.lineage);
+        self.candidates.one_process.granted(lease, worker, until);
         self.candidates.grants.granted(lease, Grant { worker, until, gone_by });
 
         let rest_of_step = until.saturating_sub(self.now);
@@ -309,6 +396,7 @@ impl Cluster {
             // The parent finishes its step, and the child continues under the same `id`.
             2 | 3 => {
                 self.candidates.count("leaders forked");
+                self.candidates.programs[request.program].ancestors.extend(worker);
                 self.candidates.programs[request.program].worker = self.draw_worker();
                 0
             }

@@ -1,12 +1,16 @@
 //! Serves `/v1/lead` as `server/api/elections/` does. The daemon's `Steps` makes all decisions.
 
+use std::collections::BTreeSet;
+
 use quorumd_base::{Instant, LeaseId, Priority, WallMillis};
 use quorumd_engine::replica::{
-    AgentStep, Event, Handover, RequestError, StepAction, StepRequest, Submitter, Ticket,
+    AgentStep, Event, Handover, Objection, RequestError, StepAction, StepCaller, StepRequest,
+    Submitter, Ticket, Worker,
 };
 use quorumd_engine::state::{EpochStart, Operation, Outcome};
 use quorumd_engine::wire::FORMAT_MIN;
 
+use crate::candidates::{admit, kinship};
 use crate::cluster::{Cluster, SimEvent};
 use crate::invariants::histories::Requested;
 use crate::workload::read;
@@ -23,6 +27,10 @@ pub struct LeadRequest {
     pub method: Method,
     /// A `DELETE` uses only the identity and the election.
     pub step: StepRequest,
+    /// The caller and its ancestors, as far as they have named themselves in `pid`.
+    pub lineage: BTreeSet<Worker>,
+    /// True if it comes from another copy of the program, which has the same `id`.
+    pub is_of_twin: bool,
     /// The true time at which the program sent the request.
     pub sent: u64,
     pub deadline: Instant,
@@ -66,13 +74,16 @@ impl Cluster {
             Method::Post => self.decide_step(host, request),
             Method::Delete => {
                 // A daemon that has just started may not know the entry yet.
-                let work = self.leave(host, &request).map_or(Work::Read, Work::Write);
+                let process = self.nodes[host].process.as_ref().expect("it serves a request");
+                let is_current = process.steps.has_written(&read(&process.view).machine);
+                let release = if is_current { self.leave(host, &request) } else { None };
+                let work = release.map_or(Work::Read, Work::Write);
                 self.submit_work(host, work, Some(request));
             }
         }
     }
 
-    /// Returns the release of a candidate, if this host knows its entry.
+    /// Returns the release of a candidate, if this host knows its entry and serves the caller.
     fn leave(&mut self, host: usize, request: &LeadRequest) -> Option<Operation> {
         let node = &mut self.nodes[host];
         let process = node.process.as_mut().expect("it serves a request");
@@ -85,8 +96,24 @@ impl Cluster {
             return Some(Operation::Release { queue: candidate.queue, token: candidate.token, by });
         }
 
+        let now = node.clock.instant(self.now);
+        let mut caller = StepCaller::default();
+        let decide = |caller: &StepCaller| process.steps.admit(&candidate, caller, now);
+        if !admit(&mut caller, &request.lineage, &self.candidates.exits, decide) {
+            self.candidates.count("twins refused");
+            return None;
+        }
+        let release = process.steps.leave(&candidate, request.step.arrived);
+        let lease = candidate.lease.id;
+        drop(view);
+
         self.candidates.count("candidates left");
-        process.steps.leave(&candidate, request.step.arrived)
+        self.check_lineage(lease, &request.lineage);
+        if request.is_of_twin {
+            // No process with a step is watched, so the copies cannot be told apart.
+            self.stop_program(&candidacy.identity, Some(lease));
+        }
+        release
     }
 
     /// An agent's program calls at its own pace.
@@ -126,6 +153,15 @@ impl Cluster {
                     Some(_) => self.agent_refused(&request),
                     None => self.repeat_soon(request.program),
                 }
+            }
+            StepAction::Object(Objection::LookUp(process)) => {
+                let kinship = kinship(&process, &request.lineage, &self.candidates.exits);
+                request.step.caller.learn(process, kinship);
+                self.decide_step(host, request);
+            }
+            StepAction::Object(Objection::InUseBy(_)) => {
+                self.candidates.count("twins refused");
+                self.not_granted(&request);
             }
             StepAction::Outdated(_) | StepAction::Left => self.not_granted(&request),
             _ if now >= request.deadline => self.not_granted(&request),

@@ -205,6 +205,8 @@ fn candidates_reach_their_cases() {
         ("watched leaders exited", 1),
         ("watched holders exited", 1),
         ("leaders forked", 1),
+        ("twins refused", 1),
+        ("twins refused by agents", 1),
         ("holders forked", 1),
         ("timed locks extended", 5),
         ("timed locks awaited", 5),

@@ -87,6 +87,7 @@ pub use leases::agents::candidate::{AgentCandidate, AgentDeparture, AgentDuty, A
 pub use leases::agents::lock::{AgentLock, LockDuty};
 pub use leases::agents::member::{AgentStep, CandidateLease};
 pub use leases::agents::steps::Kept;
+pub use leases::ends::processes::{Kinship, Objection, StepCaller};
 pub use leases::ends::proofs::{GivenUp, Inheritance, Survey, with_tombstone};
 pub use leases::guards::{Creates, Guarded, Guards, RequestEnd};
 pub use leases::promises::{Promise, PromiseState, Promises};

@@ -278,6 +278,10 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         let hash = owner.process.iter().fold(hash, |hash, it| hash.tag(5).bytes(it.as_bytes()));
         owner.deadline.iter().fold(hash, |hash, it| hash.tag(6).word(it.raw_us).word(it.slewed_us))
     });
+    let hash = lease.bounds.iter().fold(hash, |hash, bounds| {
+        let hash = hash.tag(20).word(bounds.length.as_micros());
+        bounds.processes.iter().fold(hash, |hash, it| hash.tag(21).bytes(it.as_bytes()))
+    });
     match &lease.process {
         Some(process) => hash.bytes(process.as_bytes()).end(),
         None => hash.end(),

@@ -624,6 +624,7 @@ fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
         idempotency: None,
         last_claim: None,
         owner: None,
+        bounds: None,
         process: if new.bind == Bind::Process { new.process.clone() } else { None },
         keys: BTreeSet::new(),
     }

@@ -102,7 +102,7 @@ pub use keys::retained::KeyChange;
 pub use machine::StateMachine;
 pub use outcome::{Limit, Outcome, Refusal, TxnResult};
 pub use queue::QueuePosition;
-pub use queue::candidate::{Candidacy, Candidate};
+pub use queue::candidate::{Candidacy, Candidate, StepBounds};
 pub use queue::claim::Claim;
 pub use queue::entry_key::{kind_prefix, parse_queue_key, queue_key, queue_prefix};
 pub use queue::fence::Fence;

@@ -60,6 +60,8 @@ pub struct Lease {
     pub last_claim: Option<LastClaim>,
     /// What is true of all grants to a candidate, or of a timed lock. Format 7.
     pub owner: Option<Box<Owner>>,
+    /// What is true of the steps of a candidate on a member's host. Format 9.
+    pub bounds: Option<Box<super::StepBounds>>,
     /// The new token of a candidate that was requeued while its lease had other locks. Format 9.
     pub requeued_as: Option<Token>,
     /// Identifies the process of a `Bind::Process` lease to the host. Without it the lease ends

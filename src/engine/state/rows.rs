@@ -214,6 +214,7 @@ pub(super) fn lease_row(lease: &Lease) -> Row {
         idempotency: lease.idempotency.clone(),
         last_claim: lease.last_claim,
         owner: lease.owner.clone(),
+        bounds: lease.bounds.clone(),
         process: lease.process.clone(),
     })
 }

@@ -4,7 +4,7 @@
 //! skipped the command, its state would diverge.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorumd_base::{Epoch, ManageStep, RequestId, WallMillis, is_reserved, limits};
+use quorumd_base::{Epoch, ManageStep, RequestId, Span, WallMillis, is_reserved, limits};
 
 use super::WireError;
 use super::codec::{Reader, Value, Writer, codes, message, one_of};
@@ -12,8 +12,8 @@ use super::values::Fixed;
 use crate::state::{
     Acquire, BackupRecord, Bind, Candidacy, Claim, ClockReading, Command, Compare, CompareField,
     CompareOp, Condition, EpochStart, Fence, Holder, IdempotencyKey, ManageRequest, Mode, NewLease,
-    Operation, Owner, OwnerEnd, QueueKind, QueueName, Selection, Sidecar, Stamp, Txn, TxnOperation,
-    WaitPolicy,
+    Operation, Owner, OwnerEnd, QueueKind, QueueName, Selection, Sidecar, Stamp, StepBounds, Txn,
+    TxnOperation, WaitPolicy,
 };
 
 const COMMAND_VERSION: u8 = 1;
@@ -249,8 +249,16 @@ message! {
         6 info: 0..=limits::INFO_BYTES_MAX,
         7 value: 0..=limits::VALUE_BYTES_MAX,
         8 owner,
+        9 bounds,
     }
-    Claim { 1 queue, 2 token, 3 generation, 4 ttl: limits::TTL_MIN..=limits::TTL_MAX, 5 owner }
+    Claim {
+        1 queue,
+        2 token,
+        3 generation,
+        4 ttl: limits::TTL_MIN..=limits::TTL_MAX,
+        5 owner,
+        6 bounds,
+    }
     ClockReading { 1 raw_us, 2 slewed_us }
     ManageRequest {
         1 name: 1..=limits::NAME_BYTES_MAX,
@@ -266,6 +274,10 @@ message! {
         4 deadline,
     }
     Sidecar { 1 kernel: Fixed::<64>, 2 start: Fixed::<64> }
+    StepBounds {
+        1 length: Span::ZERO..=limits::TTL_MAX,
+        2 processes: (0..=limits::STEP_PROCESSES_MAX, 1..=limits::PROCESS_IDENTITY_BYTES_MAX),
+    }
     QueueName { 1 kind, 2 name: 1..=limits::NAME_BYTES_MAX }
     NewLease, checked by check_new_lease {
         1 ttl: limits::TTL_MIN..=limits::STORED_TTL_MAX,
@@ -294,6 +306,16 @@ impl Value for Box<Owner> {
 
     fn read(reader: &mut Reader, rule: &()) -> Result<Self, WireError> {
         Owner::read(reader, rule).map(Box::new)
+    }
+}
+
+impl Value for Box<StepBounds> {
+    fn write(&self, out: &mut Writer) {
+        StepBounds::write(self, out);
+    }
+
+    fn read(reader: &mut Reader, rule: &()) -> Result<Self, WireError> {
+        StepBounds::read(reader, rule).map(Box::new)
     }
 }
 

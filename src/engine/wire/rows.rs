@@ -231,6 +231,7 @@ message! {
         14 last_claim,
         15 owner,
         16 requeued_as,
+        20 bounds,
         _ keys,
     }
     Meta {

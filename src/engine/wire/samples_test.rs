@@ -432,6 +432,7 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
                 idempotency: None,
                 last_claim: None,
                 owner: None,
+                bounds: None,
                 process: None,
                 keys: BTreeSet::new(),
             };

@@ -128,6 +128,7 @@ fn generated() -> String {
     line("command-v1", &fenced_delete(QueueKind::Lock, Selection::Key("k".into())));
     rivals(&mut line);
     line("backup-v2", &identified_backup());
+    step_bounds(&mut line);
     recoveries(&mut line);
     rises(&mut line);
     lines
@@ -283,6 +284,7 @@ fn format_4(line: &mut impl FnMut(&str, &[u8])) {
         info: "id=a".to_owned(),
         value: "v".into(),
         owner: None,
+        bounds: None,
     };
     let operation = Operation::Lead(candidacy);
     let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
@@ -308,7 +310,14 @@ fn format_5(line: &mut impl FnMut(&str, &[u8])) {
     lease.is_timed = true;
     for operation in [
         Operation::AcquireTimed { acquire, owner: None },
-        Operation::Claim(Claim { queue: queue.clone(), token, generation: 2, ttl, owner: None }),
+        Operation::Claim(Claim {
+            queue: queue.clone(),
+            token,
+            generation: 2,
+            ttl,
+            owner: None,
+            bounds: None,
+        }),
         Operation::Forgo { queue, token, generation: 1 },
         Operation::RevokeIdle { leases: vec![lease.id], by: 5 },
     ] {
@@ -480,8 +489,17 @@ fn owners(line: &mut impl FnMut(&str, &[u8])) {
         deadline: Some(ClockReading { raw_us: 4, slewed_us: 5 }),
     }));
     let (name, identity, info, value) = ("e".into(), "a".into(), String::new(), "v".into());
-    let candidacy =
-        Candidacy { name, identity, ttl, pid: None, uid: 5, info, value, owner: owner.clone() };
+    let candidacy = Candidacy {
+        name,
+        identity,
+        ttl,
+        pid: None,
+        uid: 5,
+        info,
+        value,
+        owner: owner.clone(),
+        bounds: None,
+    };
     for operation in [
         Operation::AcquireTimed { acquire, owner: owner.clone() },
         Operation::Claim(Claim {
@@ -490,6 +508,7 @@ fn owners(line: &mut impl FnMut(&str, &[u8])) {
             generation: 2,
             ttl,
             owner: owner.clone(),
+            bounds: None,
         }),
         Operation::Lead(candidacy),
         Operation::End { queue, token, generation: 2, reason: OwnerEnd::Unused },
@@ -501,6 +520,28 @@ fn owners(line: &mut impl FnMut(&str, &[u8])) {
 
     let mut lease = lease_record(3, ttl, Bind::None, None);
     lease.owner = owner;
+    let key = encode_row_key(&RowKey::Lease(lease.id));
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
+}
+
+fn step_bounds(line: &mut impl FnMut(&str, &[u8])) {
+    use crate::replica::tests::cluster::lease_record;
+    use crate::state::{Claim, StepBounds};
+
+    let (ttl, length) = (Span::from_secs(9), Span::from_secs(5));
+    let bounds = Some(Box::new(StepBounds { length, processes: vec!["p".into(), "c".into()] }));
+    let (name, identity, info, value) = ("e".into(), "a".into(), String::new(), "v".into());
+    let (pid, owner) = (None, None);
+    let lead = Candidacy { name, identity, ttl, pid, uid: 5, info, value, owner, bounds };
+    let (queue, bounds) = (lead.queue(), lead.bounds.clone());
+    let claim = Claim { queue, token: Token(7), generation: 2, ttl, owner: None, bounds };
+
+    let mut lease = lease_record(3, ttl, Bind::None, None);
+    lease.bounds.clone_from(&lead.bounds);
+    for operation in [Operation::Lead(lead), Operation::Claim(claim)] {
+        let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+        line("command-v1", &encode_command(&command));
+    }
     let key = encode_row_key(&RowKey::Lease(lease.id));
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
 }

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorumd_base::Span;
 use quorumd_engine::replica::Kept;
 use tokio::time::timeout;
 
@@ -26,7 +25,7 @@ pub(super) enum Need {
     Nothing,
     /// The write would let the request shorten the lease.
     Optional(Written),
-    /// Without the write, a restart could end the step early.
+    /// Without the write, a restart could end the step early, or let another process share it.
     Required(Written),
 }
 
@@ -35,24 +34,24 @@ impl CandidateFile {
         Self { confirmed: Some(kept), ..Self::default() }
     }
 
-    /// Brings the file up to `kept`, for a request whose step needs `ttl`.
+    /// Brings the file up to `kept`, for a request to which only some contents are `enough`.
     pub(super) fn update(
         &mut self,
         files: &FileWriter,
         names: &Names,
-        kept: Kept,
-        ttl: Span,
+        kept: &Kept,
+        enough: impl Fn(&Kept) -> bool,
     ) -> Result<Need, String> {
-        let is_safe = self.is_certain(|it| it.ttl >= ttl);
+        let is_safe = self.is_certain(&enough);
         if is_safe {
             // Writes that no request needs must not pile up on a disk that hangs.
-            let is_due = self.under_way.is_empty() && self.confirmed != Some(kept);
+            let is_due = self.under_way.is_empty() && self.confirmed.as_ref() != Some(kept);
             let written = is_due.then(|| self.write(files, names, kept).ok()).flatten();
             let shortens = kept.shortening.is_some();
             return Ok(written.filter(|_| shortens).map_or(Need::Nothing, Need::Optional));
         }
         match self.under_way.back() {
-            Some((last, written)) if last.ttl >= ttl => Ok(Need::Required(written.clone())),
+            Some((last, written)) if enough(last) => Ok(Need::Required(written.clone())),
             _ => self.write(files, names, kept).map(Need::Required),
         }
     }
@@ -63,17 +62,17 @@ impl CandidateFile {
             && let Some(has_succeeded) = written.has_succeeded()
         {
             if has_succeeded {
-                self.confirmed = Some(*kept);
+                self.confirmed = Some(kept.clone());
             }
             self.under_way.pop_front();
         }
         self.confirmed.as_ref().is_some_and(&holds) && self.under_way.iter().all(|it| holds(&it.0))
     }
 
-    fn write(&mut self, files: &FileWriter, names: &Names, kept: Kept) -> Result<Written, String> {
+    fn write(&mut self, files: &FileWriter, names: &Names, kept: &Kept) -> Result<Written, String> {
         files.check_room()?;
-        let written = files.store(names, kept);
-        self.under_way.push_back((kept, written.clone()));
+        let written = files.store(names, kept.clone());
+        self.under_way.push_back((kept.clone(), written.clone()));
         Ok(written)
     }
 }

@@ -32,6 +32,8 @@ const LOOK_EVERY: Span = Span::from_millis(10);
 pub(super) struct Candidates {
     /// An entry stays until its file is marked, so that no two files continue the same local name.
     table: Mutex<HashMap<String, Entry>>,
+    /// Has a receiver for each release that is under way, by the local name of its candidate.
+    releases: Mutex<HashMap<String, watch::Sender<()>>>,
     /// Is called while the table is locked, so the files change in the same order as the table.
     pub(super) files: Arc<FileWriter>,
     pub(super) uplink: Arc<Uplink>,
@@ -72,6 +74,7 @@ impl Candidates {
     ) -> Arc<Self> {
         let candidates = Arc::new(Self {
             table: Mutex::default(),
+            releases: Mutex::default(),
             files,
             uplink,
             keeps_only_leaders: false.into(),
@@ -82,8 +85,8 @@ impl Candidates {
                 continue;
             }
             let mut table = lock(&candidates.table);
+            let file = CandidateFile::found(kept.clone());
             let entry = candidates.new_entry(names, AgentCandidate::resume(kept, Clock.instant()));
-            let file = CandidateFile::found(kept);
             table.insert(entry.names.local.clone(), Entry { file, ..entry });
         }
         candidates
@@ -222,6 +225,23 @@ impl Candidates {
         }
     }
 
+    /// Waits for the release of the last candidate under this name, unless there is a new one.
+    /// A program that restarts with a fixed `id` would otherwise queue behind its own old entry.
+    pub(super) async fn until_released(&self, local: &str) {
+        self.until_not_leaving(local).await;
+        let release = lock(&self.releases).get(local).cloned();
+        if let (Some(release), None) = (release, self.find(local, |_| ())) {
+            release.closed().await;
+        }
+    }
+
+    /// Counts a release as under way until the result is dropped.
+    fn note_release(&self, names: &Names) -> watch::Receiver<()> {
+        let mut releases = lock(&self.releases);
+        releases.retain(|_, release| !release.is_closed());
+        releases.entry(names.local.clone()).or_default().subscribe()
+    }
+
     /// Begins to give up a candidate's identity, unless that is under way.
     pub(super) fn give_up(
         self: &Arc<Self>,
@@ -266,6 +286,7 @@ impl Candidates {
     /// Removes a candidate whose file is marked, and sends its release unless a `DELETE` does.
     async fn finish_leaving(self: Arc<Self>, names: Names) {
         let entry = lock(&self.table).remove(&names.local).expect("only this removes an entry");
+        let _under_way = self.note_release(&names);
         let AgentRelease { departure, repeat_for } = entry.candidate.into_release();
         entry.changed.notify_one();
         if let Some(departure) = departure {
@@ -290,8 +311,9 @@ impl Candidates {
     ) {
         let mut call = Call::delete(names.path.clone());
         write_release(&mut call, &names, departure);
-        let candidates = self.clone();
+        let (candidates, under_way) = (self.clone(), self.note_release(&names));
         self.uplink.owe(async move {
+            let _under_way = under_way;
             candidates.uplink.clone().release(call, ttl).await;
             candidates.files.remove(&names);
         });

@@ -50,6 +50,10 @@ struct Content {
     names: Names,
     ttl_us: u64,
     shortening: Option<(u64, u64)>,
+    /// Without this, a step may fill the time to live.
+    step_us: Option<u64>,
+    #[serde(default)]
+    processes: Vec<String>,
 }
 
 impl StepFiles {
@@ -89,7 +93,10 @@ impl StepFiles {
                 {
                     let shortening =
                         it.shortening.map(|(token, generation)| (Token(token), generation));
-                    let kept = Kept { ttl: Span::from_micros(it.ttl_us), shortening };
+                    let mut kept = Kept { shortening, ..Kept::default() };
+                    kept.ttl = Span::from_micros(it.ttl_us);
+                    kept.bounds.length = Span::from_micros(it.step_us.unwrap_or(it.ttl_us));
+                    kept.bounds.processes = it.processes;
                     found.push(Found {
                         names: it.names,
                         kept,
@@ -109,6 +116,8 @@ impl StepFiles {
             names: names.clone(),
             ttl_us: kept.ttl.as_micros(),
             shortening: kept.shortening.map(|(token, generation)| (token.get(), generation)),
+            step_us: Some(kept.bounds.length.as_micros()),
+            processes: kept.bounds.processes,
         };
         let draft = self.path.join("draft");
         fs::write(&draft, serde_json::to_vec(&content)?)?;

@@ -4,9 +4,10 @@
 use std::sync::{Arc, OnceLock};
 
 use http::{Method, StatusCode};
+use http_body_util::Either;
 use quorumd_base::Span;
 use quorumd_client::messages::LeadAnswer;
-use quorumd_engine::replica::{AgentDeparture, Step};
+use quorumd_engine::replica::{AgentDeparture, Kept, Objection, Step, StepCaller};
 use tokio::time::timeout;
 
 use super::Grants;
@@ -18,12 +19,15 @@ use super::forward::{Call, Reply, granted, is_decided, replace_json};
 use super::step_files::Names;
 use crate::host::Caller;
 use crate::node::Clock;
-use crate::sidecar::candidate::{PARAMETERS as LEAD_PARAMETERS, identity, requested_step};
+use crate::sidecar::candidate::{
+    PARAMETERS as LEAD_PARAMETERS, identity, repeat_now, requested_step,
+};
 use crate::sidecar::http::params::{Params, path_bytes};
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::protocol::{
     OWNER_HEADER, STEP_HEADER, StepNote, StepOrder, read_header, write_header,
 };
+use crate::sidecar::rival::{self, Rival};
 use crate::sidecar::workers::{NamedPid, Workers};
 
 const HAS_LEFT: &str = "the candidate has left the queue meanwhile";
@@ -31,10 +35,12 @@ const HAS_LEFT: &str = "the candidate has left the queue meanwhile";
 /// A caller's request for a step.
 struct Campaign<'a> {
     grants: &'a Grants,
+    caller: &'a Caller,
     local: &'a str,
     pid: NamedPid,
     step: Step,
     patience: Span,
+    wait: Span,
 }
 
 /// A request that its candidate counts, until it is answered or its caller disconnects.
@@ -83,55 +89,43 @@ pub(super) async fn respond(
             return Err(ApiError::invalid("a DELETE request has no body"));
         }
         call.headers.clear();
-        return leave(&grants.candidates, local, call, patience).await;
+        return leave(&grants.candidates, caller, local, call, patience).await;
     }
 
     let step = requested_step(&params)?;
     let patience = params.timeout()?;
     let pid = workers.named_by(caller, &params)?;
     call.name_process(pid.or_caller(caller));
-    Campaign { grants, local, pid, step, patience }.serve(call).await
+    let wait = params.duration("wait")?.unwrap_or_default();
+    Campaign { grants, caller, local, pid, step, patience, wait }.serve(call).await
 }
 
 impl Campaign<'_> {
     async fn serve(&self, mut call: Call) -> Result<Reply, ApiError> {
         let candidates = &self.grants.candidates;
-        let is_settled = candidates.until_not_leaving(self.local);
-        let is_settled = timeout(self.patience.as_duration(), is_settled).await;
+        let patience = || self.patience.less(Clock.moment().since(call.arrived)).as_duration();
+        // A release that takes longer only costs this caller its turn.
+        let _ = timeout(patience() / 2, candidates.until_released(self.local)).await;
+        let is_settled = timeout(patience(), candidates.until_not_leaving(self.local)).await;
         is_settled.map_err(|_| file_error(NO_RESPONSE.to_owned()))?;
 
-        // No other task runs between that wait and this call, because the agent has one thread.
-        let (mut request, need) = candidates.enter(self.local, &call.path, |it| self.begin(it))?;
+        // No other task runs from that wait until the request has begun: the agent has one thread.
+        let mut known = self.pid.step_caller();
+        if let Err(rival) = rival::admit(self.caller, &mut known, |known| self.admit(known)) {
+            return self.refuse_for(&rival, &call).await;
+        }
+        let begin = |entry: &mut Entry| self.begin(entry, &known);
+        let (mut request, need) = candidates.enter(self.local, &call.path, begin)?;
         let need = need.map_err(file_error)?;
         self.pid.check_alive(self.grants)?;
-        let patience = self.patience.less(Clock.moment().since(call.arrived));
-        need.until_met(patience.as_duration()).await.map_err(file_error)?;
+        need.until_met(patience()).await.map_err(file_error)?;
 
         write_header(&mut call.headers, OWNER_HEADER, &owner(&request.names, &self.pid));
         request.write_order(&mut call)?;
         let names = &request.names;
         let sending = |_: &mut _, _| _ = candidates.update(names, |it| it.candidate.sending());
-        let (reply, _) = candidates.uplink.forward_with(&call, sending).await?;
-        self.pass_on(names, reply)
-    }
+        let (mut reply, _) = candidates.uplink.forward_with(&call, sending).await?;
 
-    fn begin(&self, entry: &mut Entry) -> (OpenRequest<'_>, Result<Need, String>) {
-        let (candidates, step) = (&self.grants.candidates, self.step);
-        let Entry { names, candidate, file, departure, .. } = entry;
-        let is_resumed = candidate.is_resumed();
-        let (worker, process) = (self.pid.worker(), self.pid.owner().process);
-        let shorten = candidate.begin(worker, process, step, Clock.instant()).map(Into::into);
-        let need = file.update(&candidates.files, names, candidate.kept(), step.ttl());
-
-        let order =
-            StepOrder { identity: names.identity.clone(), shorten, departure: None, is_resumed };
-        let (names, departure) = (names.clone(), departure.clone());
-        (OpenRequest { candidates, names, departure, step, order }, need)
-    }
-
-    /// Tells the candidate what the member has decided, and then the caller.
-    fn pass_on(&self, names: &Names, mut reply: Reply) -> Result<Reply, ApiError> {
-        let candidates = &self.grants.candidates;
         let note = take_note(&mut reply);
         if note.has_not_led {
             candidates.has_not_led(names);
@@ -139,20 +133,77 @@ impl Campaign<'_> {
                 return Err(ApiError::shutting_down());
             }
         }
-        let stays = candidates.update(names, |Entry { candidate, .. }| {
-            match reply.status() {
-                StatusCode::OK => {
-                    let lease = note.lease.map(Into::into);
-                    candidate.granted(self.pid.worker(), self.step, lease, Clock.instant());
-                }
-                StatusCode::CONFLICT => candidate.refused(note.must_leave),
-                _ => {}
-            }
-            candidate.may_pass_on()
-        });
+        let record = |known: &StepCaller| self.record(names, known, reply.status(), &note);
+        if let Err(rival) = rival::admit(self.caller, &mut known, record) {
+            drop(request);
+            return self.refuse_for(&rival, &call).await;
+        }
+        self.pass_on(names, reply).await
+    }
 
+    fn admit(&self, known: &StepCaller) -> Result<(), Objection> {
+        let admit = |entry: &mut Entry| entry.candidate.admit(known, Clock.instant());
+        self.grants.candidates.find(self.local, admit).unwrap_or(Ok(()))
+    }
+
+    /// Serves what is left of `wait`.
+    async fn refuse_for(&self, rival: &Rival, call: &Call) -> Result<Reply, ApiError> {
+        let left = self.wait.less(Clock.moment().since(call.arrived));
+        match timeout(left.as_duration(), rival.until_gone(|known| self.admit(known))).await {
+            Ok(()) => Ok(repeat_now().map(Either::Left)),
+            Err(_) => Err(rival.refusal()),
+        }
+    }
+
+    fn begin(
+        &self,
+        entry: &mut Entry,
+        known: &StepCaller,
+    ) -> (OpenRequest<'_>, Result<Need, String>) {
+        let (candidates, step) = (&self.grants.candidates, self.step);
+        let Entry { names, candidate, file, departure, .. } = entry;
+        let is_resumed = candidate.is_resumed();
+        let shorten = candidate.begin(known, step, Clock.instant()).map(Into::into);
+        let need = file.update(&candidates.files, names, candidate.kept(), |it| it.covers(step));
+
+        let order =
+            StepOrder { identity: names.identity.clone(), shorten, departure: None, is_resumed };
+        let (names, departure) = (names.clone(), departure.clone());
+        (OpenRequest { candidates, names, departure, step, order }, need)
+    }
+
+    /// Tells the candidate what the member has decided.
+    fn record(
+        &self,
+        names: &Names,
+        known: &StepCaller,
+        status: StatusCode,
+        note: &StepNote,
+    ) -> Result<(), Objection> {
+        let record = |Entry { candidate, .. }: &mut Entry| {
+            if status == StatusCode::CONFLICT {
+                candidate.refused(note.must_leave);
+            } else if status == StatusCode::OK {
+                candidate.granted(known, self.step, note.lease.map(Into::into), Clock.instant())?;
+            }
+            Ok(())
+        };
+        self.grants.candidates.update(names, record).unwrap_or(Ok(()))
+    }
+
+    /// Tells the caller what the member has decided, unless the step is no longer safe.
+    async fn pass_on(&self, names: &Names, mut reply: Reply) -> Result<Reply, ApiError> {
         self.pid.check_alive(self.grants)?;
-        if reply.status() == StatusCode::OK && stays != Some(true) {
+        if reply.status() != StatusCode::OK {
+            return Ok(reply);
+        }
+
+        let candidates = &self.grants.candidates;
+        if let Some(need) = candidates.update(names, |it| self.store_processes(it)).flatten() {
+            let need = need.map_err(file_error)?;
+            need.until_met(self.patience.as_duration()).await.map_err(file_error)?;
+        }
+        if candidates.update(names, |it| it.candidate.may_pass_on()) != Some(true) {
             return Err(ApiError::step_refused(HAS_LEFT));
         }
         if let Some(mut answer) = granted::<LeadAnswer>(&reply) {
@@ -160,6 +211,15 @@ impl Campaign<'_> {
             replace_json(&mut reply, &answer);
         }
         Ok(reply)
+    }
+
+    /// Returns `None` unless the step has a process that a restarted agent would not know.
+    fn store_processes(&self, entry: &mut Entry) -> Option<Result<Need, String>> {
+        let Entry { names, candidate, file, .. } = entry;
+        let kept = candidate.kept();
+        let enough = |stored: &Kept| stored.names_processes_of(kept);
+        let is_due = candidate.may_pass_on() && !file.is_certain(enough);
+        is_due.then(|| file.update(&self.grants.candidates.files, names, kept, enough))
     }
 }
 
@@ -182,12 +242,19 @@ impl OpenRequest<'_> {
 /// Serves a `DELETE`. The release is sent until it is decided, whatever becomes of the caller.
 async fn leave(
     candidates: &Arc<Candidates>,
+    caller: &Caller,
     local: &str,
     mut call: Call,
     patience: Span,
 ) -> Result<Reply, ApiError> {
-    let found = candidates.find(local, |it| (it.names.clone(), candidates.give_up(it, None)));
-    let Some((names, leaving)) = found else {
+    let found = rival::admit(caller, &mut StepCaller::default(), |known| {
+        let give_up = |entry: &mut Entry| {
+            entry.candidate.admit(known, Clock.instant())?;
+            Ok((entry.names.clone(), candidates.give_up(entry, None)))
+        };
+        candidates.find(local, give_up).transpose()
+    });
+    let Some((names, leaving)) = found.map_err(|rival| rival.refusal())? else {
         let order = StepOrder { identity: new_identity(), ..StepOrder::default() };
         write_header(&mut call.headers, STEP_HEADER, &order);
         return Ok(candidates.uplink.forward(&call).await?.0);

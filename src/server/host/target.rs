@@ -6,6 +6,8 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 
+use quorumd_engine::replica::Kinship;
+
 use super::{Caller, Process, proc_files};
 
 /// The reason why a lease cannot be bound to a process.
@@ -61,6 +63,8 @@ impl fmt::Display for TargetError {
 const OVERFLOW_UID: u32 = 65_534;
 /// Maximum number of ancestors to check. Only a deliberate caller has more.
 const ANCESTORS_CHECKED_MAX: usize = 64;
+/// How often the ancestors are read before they count as unknown. One of them may exit meanwhile.
+const ANCESTRY_ATTEMPTS: usize = 3;
 
 impl Caller {
     /// Returns the process to which a lease of this caller will be bound. It is the process `pid`
@@ -118,6 +122,20 @@ impl Caller {
         Err(UNRELATED)
     }
 
+    /// Returns what this caller is to a process that the daemon sees.
+    pub(crate) fn kinship(&self, process: &Process) -> Kinship {
+        let descends = self
+            .process
+            .as_ref()
+            .and_then(|own| (0..ANCESTRY_ATTEMPTS).find_map(|_| descends_from(own, process.pid())));
+        // This comes last, because the children of a process get another parent when it exits.
+        match descends {
+            _ if !process.is_alive() => Kinship::Survivor,
+            Some(false) => Kinship::Stranger,
+            Some(true) | None => Kinship::Possible,
+        }
+    }
+
     fn may_bind_to(&self, process: &Process, pid: u32) -> Result<(), TargetError> {
         let owner = process.owner().map_err(|_| TargetError::NoProcess(pid))?;
         let same = [owner.real, owner.effective, owner.saved].iter().all(|uid| *uid == self.uid);
@@ -168,6 +186,22 @@ impl Caller {
         }
         Err(TargetError::Namespace(pid))
     }
+}
+
+/// Returns true if a process has this id, or an ancestor with this id. `None` if that is unknown.
+fn descends_from(process: &Process, ancestor: u32) -> Option<bool> {
+    let mut at = process.pid();
+    for _ in 0..ANCESTORS_CHECKED_MAX {
+        if at == ancestor {
+            return Some(true);
+        }
+        // No process outside the daemon's PID namespace descends from one inside it.
+        if at == 0 {
+            return process.is_alive().then_some(false);
+        }
+        at = proc_files::parent(at).ok()?;
+    }
+    None
 }
 
 #[cfg(test)]

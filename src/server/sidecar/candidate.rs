@@ -2,11 +2,14 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD_NO_PAD;
+use http::header::RETRY_AFTER;
+use http::{HeaderValue, Response};
 use quorumd_engine::replica::Step;
 use ring::digest::{SHA256, digest};
 
 use super::http::params::Params;
 use super::http::problem::ApiError;
+use super::http::stream::Body;
 use crate::host::{Caller, ProcessIdentity};
 
 /// The parameters of a request for a step. `DELETE` accepts them too, so that one URL serves both.
@@ -25,6 +28,14 @@ pub(crate) fn requested_step(params: &Params<'_>) -> Result<Step, ApiError> {
              1.2 times the step"
         ))
     })
+}
+
+/// Returns the refusal that ends a `wait` early.
+pub(crate) fn repeat_now() -> Response<Body> {
+    let refusal = ApiError::step_refused("the wait is over: send the request again now");
+    let mut response = refusal.with_applied().into_response();
+    response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("0"));
+    response
 }
 
 /// The result is stored, so a new version must compute the same one to keep the leader.

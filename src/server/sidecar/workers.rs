@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorumd_base::lock;
-use quorumd_engine::replica::Worker;
+use quorumd_engine::replica::{StepCaller, Worker};
 use quorumd_engine::state::Owner;
 use quorumd_support::os::watch_readable;
 use tokio::io::unix::AsyncFd;
@@ -81,6 +81,11 @@ impl NamedPid {
         };
         let process = process.and_then(ProcessIdentity::unique_text);
         Owner { sidecar: this_sidecar(), number: None, process, deadline: None }
+    }
+
+    /// Returns what is known about the caller of a step before any look-up.
+    pub fn step_caller(&self) -> StepCaller {
+        StepCaller::new(self.worker(), self.owner().process)
     }
 
     /// Returns `watches_pid` and `pid_ignored` for the response.

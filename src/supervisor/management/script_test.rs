@@ -70,6 +70,7 @@ impl Scene {
             info: host.to_owned(),
             value: host.into(),
             owner: None,
+            bounds: None,
         }));
     }
 

@@ -12,9 +12,16 @@ use crate::support::http::{ask, get, post, put};
 
 /// Starts a process that lives on after its child has sent a request with its `pid`.
 pub fn caller(socket: &Path, target: &str) -> (Process, Value) {
-    let script = r#"curl -sX POST --unix-socket "$0" "http://q$1&pid=$$"; exec sleep 600"#;
+    caller_and_then(socket, target, None)
+}
+
+/// Like [`caller`]. A further child is then granted `later` without `pid`.
+pub fn caller_and_then(socket: &Path, target: &str, later: Option<&str>) -> (Process, Value) {
+    let script = r#"first=$(curl -sX POST --unix-socket "$0" "http://q$1&pid=$$")
+        [ -z "$2" ] || curl -sfo /dev/null -X POST --unix-socket "$0" "http://q$2" || exit
+        printf '%s\n' "$first"; exec sleep 600"#;
     let mut command = Command::new("sh");
-    command.args(["-c", script]).arg(socket).arg(target).stdout(Stdio::piped());
+    command.args(["-c", script]).arg(socket).arg(target).args(later).stdout(Stdio::piped());
     let mut process = Process::spawn(&mut command);
     let line = BufReader::new(process.0.stdout.take().unwrap()).lines().next();
     let response: Value = serde_json::from_str(&line.unwrap().unwrap()).unwrap();
@@ -40,8 +47,8 @@ fn an_exit_ends_only_the_grants_of_that_process() {
 
     let (first, token) = caller(&one.socket, "/v1/locks/kept?for=1h");
     post(&other.socket, &format!("/v1/locks/kept?for=1h&token={token}"), "").expect(200);
-    let (second, _) = caller(&one.socket, "/v1/lead/kept?for=1h&id=a");
-    post(&one.socket, "/v1/lead/kept?for=1h&id=a", "").expect(200);
+    let step = "/v1/lead/kept?for=1h&id=a";
+    let (second, _) = caller_and_then(&one.socket, step, Some(step));
     drop((first, second));
 
     for target in ["/v1/locks/x?for=1h", "/v1/lead/x?for=1h&id=a"] {

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::failover::member_of;
-use super::grants::{caller, until_granted};
+use super::grants::{caller, caller_and_then, until_granted};
 use super::port::one_voter;
 use crate::support::agents::{ALL, Agent, AgentCluster};
 use crate::support::harness::{Options, Process, has, signal, wait_until};
@@ -234,10 +234,12 @@ fn a_waiter_outlasts_a_member_that_stops() {
 /// Lets processes exit during and after a restart of their sidecar.
 fn check_restart(socket: &Path, restart: impl FnOnce(Box<dyn FnOnce()>)) {
     let targets = |name| [LOCK, STEP].map(|target| target.replace("/x", name));
-    let [shared, alive, during, after] = ["/shared", "/alive", "/during", "/after"]
-        .map(|it| targets(it).map(|it| caller(socket, &it)));
+    let [alive, during, after] =
+        ["/alive", "/during", "/after"].map(|it| targets(it).map(|it| caller(socket, &it)));
+    let [lock, step] = targets("/shared");
+    let later = Some("/v1/lead/shared?for=1s&id=a");
+    let shared = [caller(socket, &lock), caller_and_then(socket, &step, later)];
     post(socket, &format!("/v1/locks/shared?for=1s&token={}", shared[0].1), "").expect(200);
-    post(socket, "/v1/lead/shared?for=1s&id=a", "").expect(200);
     drop(shared);
 
     restart(Box::new(|| drop(during)));
@@ -299,8 +301,8 @@ fn a_later_step_without_a_process_keeps_the_earlier_one_on_both_sidecars() {
     let site = one_voter(&[("shop", ALL)]);
     let agent = site.agent("shop", "pod");
     for (socket, name) in [(site.cluster.socket(0), "m"), (agent.socket.as_path(), "a")] {
-        let _exits = caller(socket, &format!("/v1/lead/{name}?for=1h&id=a"));
-        post(socket, &format!("/v1/lead/{name}?for=100ms&id=a"), "").expect(200);
+        let [long, short] = ["1h", "100ms"].map(|it| format!("/v1/lead/{name}?for={it}&id=a"));
+        let _exits = caller_and_then(socket, &long, Some(&short));
     }
 
     // This step outlasts the two short ones.

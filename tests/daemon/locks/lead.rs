@@ -250,6 +250,19 @@ fn a_pause_after_a_restart_waits_for_a_step_that_fills_its_lease() {
 }
 
 #[test]
+fn a_restart_keeps_no_long_ttl_for_a_short_step() {
+    let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let first = token(&cluster, 0, "for=1s&ttl=1h");
+    cluster.nodes[0].kill();
+    cluster.restart_node(0);
+
+    wait_until("the lease is shortened", || {
+        assert_eq!(token(&cluster, 0, "for=1s&ttl=1m"), first);
+        (ttl_ms(&cluster, &election(&cluster, 0)["leader"]) == 60_000).then_some(())
+    });
+}
+
+#[test]
 fn a_pause_waits_for_the_step_of_a_sleeping_leader_and_not_for_its_ttl() {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let end = Instant::now() + Duration::from_secs(1);

@@ -16,6 +16,7 @@ pub mod running;
 pub mod rust_client;
 pub mod service_reports;
 pub mod services;
+mod shared_id;
 mod timed;
 pub mod unit_hold;
 mod watched_pid;

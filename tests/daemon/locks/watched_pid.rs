@@ -72,12 +72,14 @@ fn in_any_doubt_a_grant_lasts_its_time() {
         }
     }
 
-    // A second process uses the token or the id of the first, and exits.
+    // A second process uses the token of the first, and exits.
     let (_holder, lock) = caller(node, &format!("{LOCK}&pid=$$"));
-    let _leader = caller(node, &format!("{STEP}&id=a&pid=$$"));
-    for target in [format!("{LOCK}&token={}", lock["token"]), format!("{STEP}&id=a")] {
-        assert_eq!(caller(node, &format!("{target}&pid=$$")).1["watches_pid"], true);
-    }
+    let extension = format!("{LOCK}&token={}&pid=$$", lock["token"]);
+    assert_eq!(caller(node, &extension).1["watches_pid"], true);
+
+    // So does a child with the id of this process.
+    post(&node.socket, &format!("{STEP}&id=a&pid={}", std::process::id()), "").expect(200);
+    assert_eq!(caller(node, &format!("{STEP}&id=a&pid=$$")).1["watches_pid"], true);
 
     drop(stranger);
     until_exits_are_handled(node);

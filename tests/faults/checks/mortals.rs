@@ -1,5 +1,6 @@
 //! Checks that a grant lasts until its time or the exit of its `pid`, and that its queue entry then
-//! ends: at once after the exit, and within a second after the time of a lock.
+//! ends: at once after the exit, and within a second after the time of a lock. Until then, no
+//! unrelated process is served under the `id` of a step.
 //!
 //! A grant can last until its TTL while its sidecar is down or reaches no majority. So lateness is
 //! counted in writes through that sidecar, which a busy machine delays as much as the release.
@@ -67,7 +68,8 @@ struct Entry {
 
 pub fn check(history: &[Record], losses: &Losses) -> Vec<Violation> {
     let deaths = Deaths::of(history);
-    [check_exclusion(history, &deaths, losses), check_ends(history, &deaths)].concat()
+    let twins = check_twins(history, &deaths, losses);
+    [check_exclusion(history, &deaths, losses), twins, check_ends(history, &deaths)].concat()
 }
 
 /// Returns each handover from a watched process: the queue, and the time that its grant had left.
@@ -99,6 +101,21 @@ fn check_exclusion(history: &[Record], deaths: &Deaths, losses: &Losses) -> Vec<
         Record { event, ..record.clone() }
     });
     steps::check(&as_steps.collect::<Vec<_>>(), losses)
+}
+
+fn check_twins(history: &[Record], deaths: &Deaths, losses: &Losses) -> Vec<Violation> {
+    let check = |Record { at, host, event, .. }: &Record| {
+        let Event::TwinServed { name, token, process: twin } = event else { return None };
+        let (_, grant) = grants(history).find(|(granted, grant)| {
+            (&grant.name, grant.token) == (name, *token)
+                && grant.process.is_some_and(|process| process != *twin)
+                && *at < deaths.end_of(grant, granted.at).earliest
+                && !losses.may_forget(granted.at, *at)
+        })?;
+        let detail = format!("{host} serves {twin} in {name} during a step of {:?}", grant.process);
+        Some(Violation { at: *at, check: "one_process", detail })
+    };
+    history.iter().filter_map(check).collect()
 }
 
 fn check_ends(history: &[Record], deaths: &Deaths) -> Vec<Violation> {

@@ -52,6 +52,16 @@ fn only_the_death_of_the_watched_process_ends_a_grant_early() {
 }
 
 #[test]
+fn a_twin_is_served_only_after_the_step_of_a_watched_process() {
+    let twin = vec![(4, 1, json!({"twin_served": {"name": "l", "token": 1, "process": 73}}))];
+    let judge = |until, watched, died| judge(&[step(1, 1, until, watched), died, twin.clone()]);
+    assert_eq!(judge(9, PARENT, Vec::new()), ["one_process"]);
+    assert_eq!(judge(3, PARENT, Vec::new()), NONE);
+    assert_eq!(judge(9, PARENT, death(3, PARENT)), NONE);
+    assert_eq!(judge(9, None, Vec::new()), NONE);
+}
+
+#[test]
 fn a_parent_and_its_child_each_keep_their_grant() {
     for (first, last) in [(PARENT, CHILD), (CHILD, PARENT)] {
         let both = [lock(1, 1, 30, PARENT), lock(2, 1, 30, CHILD)].concat();

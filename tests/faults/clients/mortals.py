@@ -1,7 +1,8 @@
 """Takes a timed lock and leads in steps, from processes that send `pid`, fork and die.
 
 Each turn has a new caller. It or its child may extend the lock or request a step under the same id.
-Neither releases anything. The main process outlives both, and observes when their queue entry ends.
+Neither releases anything. Or a twin, which is no descendant, uses that id by mistake. The main
+process outlives them all, and observes when their queue entry ends.
 ../checks/mortals.rs judges the events. The arguments are the names of the lock and the election.
 """
 
@@ -86,6 +87,8 @@ class Turn:
         self.id = random.getrandbits(64)
         self.daemon = status.daemon
         self.token: int | None = None
+        # Before format 9, a sidecar of the last release may serve the twin.
+        self.has_twin = not self.is_lock and status.body["format"] >= 9 and random.random() < 0.3
 
     def run(self) -> None:
         reader, writer = os.pipe()
@@ -95,7 +98,7 @@ class Turn:
             report = pipe.readline()
         if report:
             self.token, *processes = json.loads(report)
-            self.observe(processes)
+            self.observe([*processes, fork(self.intrude)] if self.has_twin else processes)
 
     def call(self, pipe: int) -> None:
         """Waits for a grant, and writes its token and the ids of its users to the pipe."""
@@ -103,19 +106,20 @@ class Turn:
         # Some callers die in the queue, or just when their turn comes.
         signal.signal(signal.SIGALRM, die)
         signal.setitimer(signal.ITIMER_REAL, random.choice([random.uniform(0.001, 2), 30, 30, 30]))
-        pid = random.choice([caller] * 7 + [None])
+        pid = caller if self.has_twin else random.choice([caller] * 7 + [None])
         while self.request(pid, "&wait=20s") != 200:
             time.sleep(0.2)
         signal.setitimer(signal.ITIMER_REAL, 0)
 
-        children = [fork(lambda: self.extend(caller))] if random.random() < 0.4 else []
+        has_child = not self.has_twin and random.random() < 0.4
+        children = [fork(lambda: self.extend(caller))] if has_child else []
         # A fault may have killed the observer.
         with contextlib.suppress(BrokenPipeError):
             os.write(pipe, f"{[self.token, caller, *children]}\n".encode())
         # The exit of a child must not end the grant of its parent.
         if children and random.random() < 0.7:
             time.sleep(5)
-        if not children and random.random() < 0.5:
+        if not children and not self.has_twin and random.random() < 0.5:
             signal.setitimer(signal.ITIMER_REAL, random.choice([random.uniform(0.001, 0.02), 0]))
             record("extending", name=self.name, token=self.token, is_owned=True)
             status = self.request(pid, f"&token={self.token}" if self.is_lock else "")
@@ -130,6 +134,19 @@ class Turn:
         pid = random.choice([os.getpid()] * 3 + [parent, None])
         self.request(pid, f"&token={self.token}" if self.is_lock else "")
         work()
+
+    def intrude(self) -> None:
+        """Requests a step under the caller's id, or sends its DELETE."""
+        time.sleep(random.uniform(0, 1))
+        token = self.token
+        if random.random() < 0.4:
+            is_served = send(f"DELETE /v1/lead/{self.name}?id={self.id}").body.get("released")
+        else:
+            record("extending", name=self.name, token=token)
+            status = self.request(random.choice([os.getpid(), None]), "")
+            is_served = status == 200 and self.token == token
+        if is_served:
+            record("twin_served", name=self.name, token=token, process=os.getpid())
 
     def request(self, pid: int | None, parameters: str) -> int:
         """Requests a grant, records it, and returns the status."""

@@ -51,6 +51,7 @@
 //! | W8 | events contain the right previous value | `store_model` |
 //! | W9 | a watcher that is too slow gets an error, not a gap | `watch_complete` |
 //! | | elections finish on slow disks and links, and distant voters rarely tie | `slow.rs` |
+//! | | one `id` has one live process | `one_process` |
 //! | | no entry does an unbounded amount of work | `entry_bounded` |
 //! | | a backup is restored as a whole, or changes nothing | `restorer.rs`, `store_model` |
 //! | | all founders learn the same cluster | `lives.rs` |
@@ -82,6 +83,7 @@ pub mod lease_ends;
 pub mod lock_order;
 pub mod log_matching;
 pub mod numbers_fresh;
+pub mod one_process;
 pub mod order;
 pub mod progress_true;
 pub mod read_confirmed;

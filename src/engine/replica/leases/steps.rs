@@ -10,17 +10,22 @@
 //!   has decided to release. A step also ends when the process that it has named exits.
 //! - A release by an earlier boot may still be on its way. The state machine refuses it as soon as
 //!   this boot has written anything, so nothing is granted before that.
+//! - A later boot assumes the longest step within the lease's bounds, and its processes. So no step
+//!   is granted outside these bounds.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
+use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
 
+use super::ends::processes::{Objection, StepCaller, StepProcesses};
 use super::ends::{End, GrantEnds};
-use super::promises::{on_own_clock, reliable_part};
+use super::promises::{on_own_clock, on_slowest_clock, reliable_part};
 use super::step_terms::Step;
 use crate::replica::View;
-use crate::state::{Candidacy, Candidate, Claim, LEADER_EXITED, Lease, Operation, StateMachine};
+use crate::state::{
+    Candidacy, Candidate, Claim, LEADER_EXITED, Lease, Operation, StateMachine, StepBounds,
+};
 
 const SILENT: &str = "it has stopped requesting steps";
 const OUTDATED: &str = "its token is from before a restore or a recovery";
@@ -40,8 +45,8 @@ pub struct StepRequest {
     pub arrived: Instant,
     /// The value that the request has yet to publish.
     pub value: Option<Bytes>,
-    /// The process that does all the work of this step.
-    pub worker: Option<Worker>,
+    /// Who has sent it.
+    pub caller: StepCaller,
 }
 
 /// What to do next for a [`StepRequest`].
@@ -55,6 +60,8 @@ pub enum StepAction {
     Outdated(Instant),
     /// Respond that the candidate has left, because this request has arrived after its `DELETE`.
     Left,
+    /// Another process may have a step under the same `id`.
+    Object(Objection),
     /// Renew the lease, and decide again.
     Renew(LeaseId),
     /// Submit the operation, and decide again.
@@ -82,7 +89,9 @@ impl StepRequest {
         let claim = |ttl| {
             let owner = machine.storable(candidacy.owner.as_deref().cloned());
             let (queue, generation) = (queue.clone(), lease.generation);
-            StepAction::Submit(Operation::Claim(Claim { queue, token, generation, ttl, owner }))
+            let bounds = candidacy.bounds.clone();
+            let claim = Claim { queue, token, generation, ttl, owner, bounds };
+            StepAction::Submit(Operation::Claim(claim))
         };
 
         if machine.may_renew_token(queue, token) {
@@ -119,7 +128,8 @@ impl StepRequest {
         if !lease.covers_steps(candidacy.ttl) {
             return self.lead(candidacy.ttl, machine);
         }
-        if new_ttl.is_some() || !lease.admits(candidacy.owner.as_deref()) {
+        if new_ttl.is_some() || !lease.admits(candidacy.owner.as_deref()) || !self.is_within(lease)
+        {
             return claim(new_ttl.unwrap_or(lease.ttl));
         }
 
@@ -129,6 +139,22 @@ impl StepRequest {
             return StepAction::Renew(lease.id);
         }
         StepAction::Grant(token)
+    }
+
+    /// Says what a later boot must know if this step is granted, after steps that last for `rest`.
+    fn set_bounds(&mut self, mut others: StepProcesses, rest: Span, view: &View, now: Instant) {
+        others.grant(&self.caller, self.end(), now);
+        let length = self.step.length().max(on_slowest_clock(rest));
+        let bounds = Box::new(StepBounds { length, processes: others.names() });
+        self.candidacy.bounds = Feature::StepBounds.is_in(view.machine.format()).then_some(bounds);
+    }
+
+    /// Returns true if the lease's bounds stay true with this step.
+    fn is_within(&self, lease: &Lease) -> bool {
+        let Some(needed) = &self.candidacy.bounds else { return true };
+        let covers =
+            |it: &StepBounds| it.length >= self.step.length() && it.processes == needed.processes;
+        lease.bounds.as_deref().is_some_and(covers)
     }
 
     fn lead(&self, ttl: Span, machine: &StateMachine) -> StepAction {
@@ -180,6 +206,7 @@ pub struct Steps {
 #[derive(Debug)]
 struct StepRecord {
     ends: GrantEnds<StepEnd>,
+    processes: StepProcesses,
     /// When the newest granted request arrived.
     last_granted: Option<Instant>,
     last_request: Instant,
@@ -192,6 +219,42 @@ struct StepRecord {
 }
 
 impl StepRecord {
+    fn new(lease: &Lease, boot: Boot, now: Instant) -> Self {
+        let mut record = Self {
+            ends: GrantEnds::default(),
+            processes: StepProcesses::default(),
+            last_granted: None,
+            last_request: now,
+            needed_ttl: lease.ttl.min(limits::WAITING_CANDIDATE_TTL),
+            claimed: None,
+            release: None,
+        };
+        let is_inherited = lease.boot != boot && !lease.awaits_first_step();
+        mutant!(RestartForgetsStep, let is_inherited = false);
+        if is_inherited {
+            record.inherit(lease, now);
+        }
+        record
+    }
+
+    /// An earlier boot may just have granted the longest step that the lease allows.
+    fn inherit(&mut self, lease: &Lease, now: Instant) {
+        let covered = reliable_part(lease.ttl);
+        let (step, processes) = match &lease.bounds {
+            Some(bounds) => (covered.min(on_own_clock(bounds.length)), &bounds.processes[..]),
+            None => (covered, lease.owner.as_ref().map_or(&[][..], |it| it.process.as_slice())),
+        };
+        mutant!(RestartAssumesSpareTime, let step = lease.ttl.less(Span::from_secs(3)));
+        self.ends.grant(None, StepEnd { work: now + step, stays_until: now + lease.ttl });
+        self.processes = StepProcesses::inherit(processes, step, now);
+        self.needed_ttl = lease.ttl;
+    }
+
+    fn admit(&self, caller: &StepCaller, now: Instant) -> Result<(), Objection> {
+        // A release is decided only when the steps have ended.
+        if self.release.is_some() { Ok(()) } else { self.processes.admit(caller, now) }
+    }
+
     /// Returns when all steps have ended, if any was granted.
     fn end(&self) -> Option<Instant> {
         self.ends.end_without_exit().map(|end| end.work)
@@ -215,8 +278,13 @@ impl StepRecord {
             && lease.ttl > self.needed_ttl
     }
 
+    /// Returns the time until all steps have ended.
+    fn rest(&self, now: Instant) -> Span {
+        self.end().unwrap_or_default().since(now)
+    }
+
     fn ttl_for_earlier(&self, step: Step, now: Instant) -> Span {
-        step.ttl_for_earlier(self.end().unwrap_or_default().since(now))
+        step.ttl_for_earlier(self.rest(now))
     }
 
     /// Returns true if the lease is still long because of a step that has ended.
@@ -272,13 +340,17 @@ impl Steps {
         let machine = &view.machine;
         let found = machine.candidate(self.node, &candidacy.queue(), &candidacy.identity);
         let Some(candidate) = found.filter(|_| self.has_written(machine)) else {
+            request.set_bounds(StepProcesses::default(), Span::ZERO, view, now);
             return request.join(machine);
         };
 
         let record = self.record(&candidate, now);
+        if let Err(objection) = record.admit(&request.caller, now) {
+            return StepAction::Object(objection);
+        }
         record.last_request = now;
         record.needed_ttl = request.step.waiting_ttl();
-        record.ends.request(request.worker);
+        record.ends.request(request.caller.worker);
         mutant!(StepGrantedDuringRelease, record.release = None);
         if let Some(release) = &record.release {
             return StepAction::Submit(release.clone());
@@ -287,16 +359,18 @@ impl Steps {
         // A claim whose outcome is unknown could shorten the lease later. The next one voids it.
         let is_claim_open = record.claimed == Some(candidate.lease.generation);
         mutant!(StepGrantedWhileShortening, let is_claim_open = false);
-        let ttl = candidacy.ttl;
+        let ttl = request.candidacy.ttl;
         let is_too_long = record.may_shorten(&candidate, request.step, now);
         let new_ttl = (is_claim_open || is_too_long)
             .then(|| ttl.max(record.ttl_for_earlier(request.step, now)));
 
+        request.set_bounds(record.processes.clone(), record.rest(now), view, now);
         let action = request.next_action(&candidate, new_ttl, view, now);
         match &action {
             StepAction::Grant(_) => {
                 let end = StepEnd { work: request.end(), stays_until: now + ttl };
-                record.ends.grant(request.worker, end);
+                record.ends.grant(request.caller.worker, end);
+                record.processes.grant(&request.caller, end.work, now);
                 record.last_granted = record.last_granted.max(Some(request.arrived));
                 record.needed_ttl = ttl;
             }
@@ -306,10 +380,27 @@ impl Steps {
                     _ => StepAction::Submit(record.release(&candidate, Departure::Outdated)),
                 };
             }
-            StepAction::Submit(Operation::Claim(claim)) => record.claimed = Some(claim.generation),
+            StepAction::Submit(Operation::Claim(claim)) => {
+                record.claimed = Some(claim.generation);
+                // Otherwise two processes could undo each other's claims for ever.
+                record.processes.grant(&request.caller, request.end(), now);
+            }
             _ => {}
         }
         action
+    }
+
+    /// Decides whether a caller may use a candidate. This must directly precede its `DELETE`.
+    pub fn admit(
+        &self,
+        candidate: &Candidate<'_>,
+        caller: &StepCaller,
+        now: Instant,
+    ) -> Result<(), Objection> {
+        match self.records.get(&candidate.lease.id) {
+            Some(record) => record.admit(caller, now),
+            None => StepRecord::new(candidate.lease, self.boot, now).admit(caller, now),
+        }
     }
 
     /// Notes that a refused request is still open, so its candidate is not silent.
@@ -398,34 +489,15 @@ impl Steps {
     }
 
     /// Returns true if the state has all requests of earlier boots that will ever be applied.
-    fn has_written(&self, machine: &StateMachine) -> bool {
+    pub fn has_written(&self, machine: &StateMachine) -> bool {
         mutant!(StepBeforeFirstWrite, return true);
         machine.newest_boot(self.node) == Some(self.boot)
     }
 
     fn record(&mut self, candidate: &Candidate<'_>, now: Instant) -> &mut StepRecord {
         let lease = candidate.lease;
-        let record = self.records.entry(lease.id).or_insert_with(|| {
-            // An earlier boot may just have granted the longest step that the lease covers.
-            let is_inherited = lease.boot != self.boot && !lease.awaits_first_step();
-            mutant!(RestartForgetsStep, let is_inherited = false);
-            let mut ends = GrantEnds::default();
-            if is_inherited {
-                let step = reliable_part(lease.ttl);
-                mutant!(RestartAssumesSpareTime, let step = lease.ttl.less(Span::from_secs(3)));
-                ends.grant(None, StepEnd { work: now + step, stays_until: now + lease.ttl });
-            }
-            let needed_ttl =
-                if is_inherited { lease.ttl } else { lease.ttl.min(limits::WAITING_CANDIDATE_TTL) };
-            StepRecord {
-                ends,
-                last_granted: None,
-                last_request: now,
-                needed_ttl,
-                claimed: None,
-                release: None,
-            }
-        });
+        let new = || StepRecord::new(lease, self.boot, now);
+        let record = self.records.entry(lease.id).or_insert_with(new);
 
         // The renewal of the token may have overtaken the release.
         if let Some(Operation::Release { token, .. }) = &mut record.release {

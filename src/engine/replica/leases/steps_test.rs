@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorumd_base::{NodeId, Revision, Span, Token, WallMillis};
 use quorumd_testkit::caught_by;
 
+use super::ends::processes::{Kinship, Objection, StepCaller};
 use super::step_terms::Step;
 use super::steps::{Handover, StepAction, StepRequest, Steps, Worker};
 use crate::replica::tests::cluster::{Cluster, lock, put};
@@ -19,6 +20,8 @@ struct Host {
     steps: Steps,
     /// What the requests name in `pid`.
     worker: Option<Worker>,
+    /// What their callers are to each other process.
+    kinship: Kinship,
     /// Their `ttl` in seconds.
     ttl: Option<u64>,
 }
@@ -28,7 +31,7 @@ impl Host {
         let (cluster, leader) = Cluster::with_leader();
         let node = cluster.node_other_than(leader);
         let steps = Steps::new(node, cluster.replicas[&node].status().boot);
-        Self { cluster, node, steps, worker: None, ttl: None }
+        Self { cluster, node, steps, worker: None, kinship: Kinship::Possible, ttl: None }
     }
 
     fn restart(&mut self) {
@@ -55,9 +58,14 @@ impl Host {
         let step = Step::of(Span::from_secs(seconds));
         let step = self.ttl.map_or(step, |ttl| step.with_ttl(Span::from_secs(ttl)).unwrap());
         let candidacy = Candidacy { ttl: step.ttl(), ..candidacy(who, seconds) };
-        let mut request =
-            StepRequest { candidacy, step, arrived: now, value: None, worker: self.worker };
-        self.steps.decide(&mut request, &self.cluster.replicas[&self.node].view(), now)
+        let caller = StepCaller::new(self.worker, self.worker.map(|it| it.0.to_string()));
+        let mut request = StepRequest { candidacy, step, arrived: now, value: None, caller };
+        loop {
+            match self.steps.decide(&mut request, &self.cluster.replicas[&self.node].view(), now) {
+                StepAction::Object(Objection::LookUp(it)) => request.caller.learn(it, self.kinship),
+                action => return action,
+            }
+        }
     }
 
     /// Serves a request, and returns the token if the step is granted.
@@ -65,6 +73,7 @@ impl Host {
         for _ in 0..4 {
             match self.decide(who, seconds) {
                 StepAction::Grant(token) => return Some(token),
+                StepAction::Object(_) => return None,
                 StepAction::Refuse(..) | StepAction::Outdated(_) | StepAction::Left => return None,
                 StepAction::Submit(operation) => self.submit(operation),
                 StepAction::Renew(lease) => {
@@ -106,6 +115,7 @@ fn candidacy(who: &str, seconds: u64) -> Candidacy {
         info: String::new(),
         value: Bytes::new(),
         owner: None,
+        bounds: None,
     }
 }
 
@@ -209,6 +219,53 @@ fn a_restarted_daemon_assumes_a_step_that_fills_the_lease() {
 }
 
 caught_by!(RestartAssumesSpareTime, a_restarted_daemon_assumes_a_step_that_fills_the_lease());
+
+#[test]
+fn a_restarted_daemon_keeps_a_long_lease_only_for_the_longest_step() {
+    for (longest, ttl) in [(1, 2), (20, 30)] {
+        let mut host = Host::new();
+        host.ttl = Some(30);
+        for seconds in [1, longest, 1] {
+            host.request("a", seconds).unwrap();
+        }
+        host.restart();
+        host.pass(1);
+        host.ttl = Some(2);
+        host.request("a", 1).unwrap();
+        assert_eq!(host.lease_ttl("a"), Span::from_secs(ttl));
+    }
+}
+
+#[test]
+fn a_step_keeps_other_processes_from_its_id_through_restarts() {
+    for restarts in [false, true] {
+        let mut host = Host::new();
+        // The child's step ends first, and a step without `pid` does not end that of the parent.
+        for (worker, seconds) in [(Some(Worker(1)), 20), (Some(Worker(2)), 1), (None, 1)] {
+            host.worker = worker;
+            host.request("a", seconds).unwrap();
+        }
+        if restarts {
+            host.restart();
+        }
+        host.pass(2);
+
+        host.kinship = Kinship::Stranger;
+        for worker in [None, Some(Worker(3))] {
+            host.worker = worker;
+            assert_eq!(host.request("a", 1), None);
+        }
+        host.kinship = Kinship::Survivor;
+        host.request("a", 1).unwrap();
+
+        (host.worker, host.kinship) = (Some(Worker(4)), Kinship::Stranger);
+        assert_eq!(host.decide("a", 1), StepAction::Object(Objection::InUseBy("3".to_owned())));
+        host.pass(2);
+        host.request("a", 1).unwrap();
+    }
+}
+
+caught_by!(RestartForgetsProcess, a_step_keeps_other_processes_from_its_id_through_restarts());
 
 #[test]
 fn a_leader_gets_its_chosen_ttl_and_a_waiter_at_least_three_seconds() {

@@ -586,6 +586,7 @@ pub(crate) fn lease_record(id: u64, ttl: Span, bind: Bind, parent: Option<u64>) 
         idempotency: None,
         last_claim: None,
         owner: None,
+        bounds: None,
         process: None,
         keys: BTreeSet::new(),
     }

@@ -32,6 +32,17 @@ pub struct Candidacy {
     pub value: Bytes,
     /// Who will rely on the step. Format 7.
     pub owner: Option<Box<Owner>>,
+    /// What is true of the step. Format 9.
+    pub bounds: Option<Box<StepBounds>>,
+}
+
+/// What a restarted sidecar must assume about the steps that it may just have granted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StepBounds {
+    /// No step is longer.
+    pub length: Span,
+    /// The watched processes that have steps, in a form that only their sidecar understands.
+    pub processes: Vec<String>,
 }
 
 /// The queue entry of a candidate.
@@ -93,6 +104,15 @@ impl Lease {
     pub fn covers_steps(&self, ttl: Span) -> bool {
         !self.awaits_first_step() && self.ttl >= ttl
     }
+
+    /// Adds the step of a `Lead`. Unlike a claim, that write may be late, so it takes nothing away.
+    fn widen_bounds(&mut self, step: Option<&StepBounds>) {
+        if self.awaits_first_step() {
+            self.bounds = step.cloned().map(Box::new);
+        } else if let (Some(bounds), Some(step)) = (&mut self.bounds, step) {
+            bounds.length = bounds.length.max(step.length);
+        }
+    }
 }
 
 impl StateMachine {
@@ -130,6 +150,7 @@ impl StateMachine {
             let earlier = self.lease(lease).filter(|it| !(may_shorten && it.awaits_first_step()));
             let ttl = earlier.map_or(candidacy.ttl, |it| it.ttl.max(candidacy.ttl));
             mutant!(ShortStepShortensLease, let ttl = candidacy.ttl);
+            self.change_lease(lease, |lease| lease.widen_bounds(candidacy.bounds.as_deref()));
             self.restart_lease(lease, ttl, request.node, owner, effects);
         }
         self.acquired(&queue, lease, token, effects)

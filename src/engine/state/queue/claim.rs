@@ -11,7 +11,9 @@ use quorumd_base::{Feature, LeaseId, MOVE_PREFIX, NodeId, Span, Token, mutant};
 
 use super::EntryRecord;
 use crate::state::machine::Effects;
-use crate::state::{Command, Lease, LeaseChange, Outcome, Owner, QueueName, Refusal, StateMachine};
+use crate::state::{
+    Command, Lease, LeaseChange, Outcome, Owner, QueueName, Refusal, StateMachine, StepBounds,
+};
 
 /// A request to start the lease of a holder again, with another time to live.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +28,8 @@ pub struct Claim {
     pub ttl: Span,
     /// Who will rely on this claim. Format 7.
     pub owner: Option<Box<Owner>>,
+    /// The new bounds of a candidate's steps, which cover the earlier ones too. Format 9.
+    pub bounds: Option<Box<StepBounds>>,
 }
 
 impl Claim {
@@ -43,7 +47,7 @@ impl StateMachine {
         claim: &Claim,
         effects: &mut Effects,
     ) -> Outcome {
-        let &Claim { ref queue, mut token, generation, ttl, ref owner } = claim;
+        let &Claim { ref queue, mut token, generation, ttl, ref owner, ref bounds } = claim;
         let (host, owner) = (command.owner().node, owner.as_deref());
         let is_claimable = |lease: &&Lease| {
             lease.generation == generation
@@ -66,6 +70,7 @@ impl StateMachine {
         }
 
         if !self.is_waiting(queue, token) {
+            self.change_lease(lease, |lease| lease.bounds.clone_from(bounds));
             self.restart_lease(lease, ttl, host, owner, effects);
             self.record_claim(command.request, lease, effects);
         }

@@ -194,6 +194,7 @@ impl Runner {
                 token: Token(next(args)?),
                 ttl: Span::from_secs(10),
                 owner: None,
+                bounds: None,
             }),
             "recover" => Operation::StartEpoch {
                 start: Some(EpochStart { epoch: Epoch(99), revision: Revision(next(args)?) }),
@@ -756,6 +757,7 @@ fn candidacy(args: &mut ArgumentConsumer<'_>) -> Result<Candidacy> {
         info: String::new(),
         value: Bytes::new(),
         owner: None,
+        bounds: None,
     })
 }
 

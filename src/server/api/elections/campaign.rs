@@ -12,6 +12,7 @@ use crate::api::rights::permit::AccessPermit;
 use crate::host::Caller;
 use crate::node::{Clock, Consistency};
 use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::rival::{self, Rival};
 use crate::sidecar::workers::NamedPid;
 
 pub(super) const LEFT: &str = "the candidate has left the queue meanwhile";
@@ -52,6 +53,8 @@ pub(super) trait Origin {
 pub(super) enum Decision {
     Granted(Token),
     Refused(Reason),
+    /// Another process has a step under the same `id`.
+    InUse(Rival),
 }
 
 /// Why no step is granted.
@@ -94,6 +97,12 @@ impl Campaign<'_> {
                 }
                 StepAction::Outdated(end) => return Ok(Decision::Refused(Reason::Outdated(end))),
                 StepAction::Left => return Err(ApiError::step_refused(LEFT)),
+                StepAction::Object(objection) => {
+                    if let Err(rival) = rival::resolve(objection, &self.caller, &mut request.caller)
+                    {
+                        return Ok(Decision::InUse(rival));
+                    }
+                }
                 _ if left == Span::ZERO => return Err(RequestError::Timeout.into()),
                 StepAction::Renew(lease) => {
                     // The lease has ended. This node must apply that before it joins again.

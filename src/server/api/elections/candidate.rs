@@ -3,7 +3,8 @@
 use http::StatusCode;
 use quorumd_base::{Instant, Span, limits};
 use quorumd_client::messages::{LeaveAnswer, ServiceId, ServiceKind};
-use quorumd_engine::state::{Outcome, QueueKind, QueueName, StateMachine};
+use quorumd_engine::replica::StepCaller;
+use quorumd_engine::state::{Operation, Outcome, QueueKind, QueueName, StateMachine};
 
 use super::agent;
 use crate::api::context::Context;
@@ -11,6 +12,7 @@ use crate::api::queues::agent_grants::{owner_of, settle};
 use crate::api::rights::permit::{Requester, use_queue};
 use crate::api::services::agent_reports::OwnRecord;
 use crate::api::services::applications;
+use crate::host::Caller;
 use crate::node::{Clock, Consistency};
 use crate::sidecar::candidate::{PARAMETERS, identity};
 use crate::sidecar::http::params::Params;
@@ -18,6 +20,7 @@ use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
 use crate::sidecar::protocol::StepOrder;
+use crate::sidecar::rival;
 
 /// Who campaigns, and for which election.
 pub(super) struct NamedCandidate {
@@ -73,7 +76,8 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
     let node = &context.node;
     let own = node.owner();
     let token = || Some(node.view().machine.candidate(own, &queue, &identity)?.token);
-    if token().is_none() || order.is_some() {
+    let is_current = || context.grants.with_steps(|steps, view| steps.has_written(&view.machine));
+    if order.is_some() || token().is_none() || !is_current() {
         node.barrier(Consistency::Linearizable, timeout).await?;
     }
     if let Some(token) = token() {
@@ -94,14 +98,37 @@ pub(crate) async fn leave(context: &Context, request: ApiRequest) -> ApiResult {
         }
         released
     } else {
-        context.grants.open_steps.leave(&identity, arrived);
-        let released = release_entry(context, &queue, &identity, arrived, timeout).await?;
+        let release = end_steps(context, &request.caller, &queue, &identity, arrived)?;
+        let released = submit_release(context, release, timeout).await?;
         applications::unlist_if_last(node, request.caller.uid, &service, timeout).await?;
         released
     };
 
     let version = StoreVersion::of(&node.view());
     Ok(json(StatusCode::OK, &LeaveAnswer::new(released, version.revision.get()), version))
+}
+
+/// Ends the steps and the open requests of a candidate on this host, unless another process has a
+/// step. Returns the release to submit.
+fn end_steps(
+    context: &Context,
+    caller: &Caller,
+    queue: &QueueName,
+    identity: &str,
+    arrived: Instant,
+) -> Result<Option<Operation>, ApiError> {
+    let own = context.node.owner();
+    let ended = rival::admit(caller, &mut StepCaller::default(), |known| {
+        context.grants.with_steps(|steps, view| {
+            let candidate = view.machine.candidate(own, queue, identity);
+            if let Some(candidate) = &candidate {
+                steps.admit(candidate, known, Clock.instant())?;
+            }
+            context.grants.open_steps.leave(identity, arrived);
+            Ok(candidate.and_then(|candidate| steps.leave(&candidate, arrived)))
+        })
+    });
+    ended.map_err(|rival| rival.refusal())
 }
 
 /// Releases the entry of a candidate on this host, whose `DELETE` arrived at `left_at`. Returns
@@ -113,11 +140,18 @@ pub(super) async fn release_entry(
     left_at: Instant,
     timeout: Span,
 ) -> Result<bool, ApiError> {
-    let node = &context.node;
-    let own = node.owner();
+    let own = context.node.owner();
     let release = context.grants.with_steps(|steps, view| {
         steps.leave(&view.machine.candidate(own, queue, identity)?, left_at)
     });
+    submit_release(context, release, timeout).await
+}
+
+async fn submit_release(
+    context: &Context,
+    release: Option<Operation>,
+    timeout: Span,
+) -> Result<bool, ApiError> {
     let Some(release) = release else { return Ok(false) };
-    Ok(matches!(node.submit(release, None, timeout).await?, Outcome::Released { .. }))
+    Ok(matches!(context.node.submit(release, None, timeout).await?, Outcome::Released { .. }))
 }

@@ -1,7 +1,7 @@
 //! Serves a step to a candidate on this host, whose steps and open requests this daemon remembers.
 
 use quorumd_base::{Instant, LeaseId, Span};
-use quorumd_engine::replica::{StepAction, StepRequest};
+use quorumd_engine::replica::{Objection, StepAction, StepCaller, StepRequest};
 
 use super::campaign::{Campaign, Decision, LEFT, Origin};
 use super::candidate::{NamedCandidate, release_entry};
@@ -39,7 +39,23 @@ impl<'a> Local<'a> {
                 campaign.mark_host_as_standby().await;
                 campaign.refuse_later(self, reason).await
             }
+            Decision::InUse(rival) => {
+                let is_free = async {
+                    rival.until_gone(|caller| self.admit(caller)).await;
+                    Ok(())
+                };
+                campaign.refuse_unless(is_free, || rival.refusal()).await
+            }
         }
+    }
+
+    fn admit(&self, caller: &StepCaller) -> Result<(), Objection> {
+        let NamedCandidate { queue, identity, .. } = &self.campaign.candidate;
+        let host = self.campaign.context.node.owner();
+        self.campaign.context.grants.with_steps(|steps, view| {
+            let candidate = view.machine.candidate(host, queue, identity);
+            candidate.map_or(Ok(()), |it| steps.admit(&it, caller, Clock.instant()))
+        })
     }
 }
 

@@ -57,6 +57,7 @@ impl<'a> Relayed<'a> {
                 ));
             }
             Decision::Refused(reason) => reason,
+            Decision::InUse(rival) => return Err(rival.refusal()),
         };
 
         campaign.list_rule().await;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorumd_engine::replica::StepRequest;
+use quorumd_engine::replica::{StepCaller, StepRequest};
 use quorumd_engine::state::Candidacy;
 
 use super::campaign::Campaign;
@@ -29,9 +29,9 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
     let permit = context.permit(&request.subject, vec![use_queue(&candidate.queue)])?;
     let mut step = step_request(&request.caller, &candidate, &params)?;
     let pid = context.workers.named_by(&request.caller, &params)?;
-    step.worker = pid.worker();
+    step.caller = pid.step_caller();
     step.candidacy.pid = listed_pid(context, &request, &pid);
-    let owner = step.worker.map(|_| pid.owner()).or_else(|| owner_of(context, &request));
+    let owner = pid.worker().map(|_| pid.owner()).or_else(|| owner_of(context, &request));
     step.candidacy.owner = owner.map(Box::new);
     context.check_value(&step.candidacy.value)?;
     let campaign = Campaign {
@@ -87,6 +87,13 @@ fn step_request(
         info,
         value: value.clone().unwrap_or_default(),
         owner: None,
+        bounds: None,
     };
-    Ok(StepRequest { candidacy, step, arrived: Clock.instant(), value, worker: None })
+    Ok(StepRequest {
+        candidacy,
+        step,
+        arrived: Clock.instant(),
+        value,
+        caller: StepCaller::default(),
+    })
 }

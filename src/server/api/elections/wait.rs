@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use http::HeaderValue;
-use http::header::RETRY_AFTER;
 use quorumd_base::{LeaseId, Span, Token};
 use tokio::time::sleep;
 
@@ -11,30 +9,33 @@ use super::campaign::{Campaign, Origin, Reason};
 use super::turn::{until_turn, until_turn_is_missed};
 use crate::api::services::applications::CHECK_OBSTACLE_EVERY;
 use crate::node::Clock;
+use crate::sidecar::candidate::repeat_now;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 
 /// A third of the shortest lease that a waiter can have.
 const RENEW_WAITER_EVERY: Duration = Duration::from_secs(1);
 
 impl Campaign<'_> {
-    /// Serves `wait`. This never grants a step, which the wait would already have used up.
     pub(super) async fn refuse_later(&self, origin: &impl Origin, reason: Reason) -> ApiResult {
+        let is_worth_repeating = self.until_worth_repeating(origin, reason);
+        self.refuse_unless(is_worth_repeating, || self.refusal(origin, reason)).await
+    }
+
+    /// Serves `wait`. This never grants a step, which the wait would already have used up.
+    pub(super) async fn refuse_unless(
+        &self,
+        is_worth_repeating: impl Future<Output = Result<(), ApiError>>,
+        refusal: impl FnOnce() -> ApiError,
+    ) -> ApiResult {
         if self.wait == Span::ZERO {
-            return Err(self.refusal(origin, reason));
+            return Err(refusal());
         }
         let _slot = self.context.stream_slot(self.caller.uid)?;
         tokio::select! {
-            result = self.until_worth_repeating(origin, reason) => result?,
-            () = sleep(self.wait.as_duration()) => return Err(self.refusal(origin, reason)),
-            () = self.context.must_end(&self.permit) => {
-                return Err(self.context.ending(&self.permit).0);
-            }
+            result = is_worth_repeating => result.map(|()| repeat_now()),
+            () = sleep(self.wait.as_duration()) => Err(refusal()),
+            () = self.context.must_end(&self.permit) => Err(self.context.ending(&self.permit).0),
         }
-
-        let refusal = ApiError::step_refused("the wait is over: send the request again now");
-        let mut response = refusal.with_applied().into_response();
-        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("0"));
-        Ok(response)
     }
 
     async fn until_worth_repeating(

@@ -6,8 +6,8 @@ use quorumd_testkit::caught_by;
 
 use crate::replica::tests::cluster::Cluster;
 use crate::replica::{
-    AgentCandidate, AgentDeparture, AgentDuty, AgentRelease, AgentStep, CandidateLease, Step,
-    StepAction, StepRequest, Worker,
+    AgentCandidate, AgentDeparture, AgentDuty, AgentRelease, AgentStep, CandidateLease, Kinship,
+    Objection, Step, StepAction, StepCaller, StepRequest, Worker,
 };
 use crate::state::Candidacy;
 
@@ -15,6 +15,10 @@ const AGENT: NodeId = NodeId(77);
 const TIMEOUT: Span = Span::from_secs(5);
 const SHORT: Step = Step::of(Span::from_secs(1));
 const LONG: Step = Step::of(Span::from_secs(20));
+
+fn caller(worker: Option<Worker>) -> StepCaller {
+    StepCaller::new(worker, worker.map(|it| it.0.to_string()))
+}
 
 struct Agent {
     cluster: Cluster,
@@ -47,9 +51,11 @@ impl Agent {
             info: String::new(),
             value: Bytes::new(),
             owner: None,
+            bounds: None,
         };
         let arrived = self.cluster.now;
-        let mut request = StepRequest { candidacy, step, arrived, value: None, worker: None };
+        let mut request =
+            StepRequest { candidacy, step, arrived, value: None, caller: caller(None) };
         for _ in 0..5 {
             let order = AgentStep { agent: AGENT, shorten };
             let action = order.decide(&mut request, &self.cluster.replicas[&node].view(), arrived);
@@ -65,9 +71,14 @@ impl Agent {
     }
 
     fn step(&mut self, member: usize, step: Step, worker: Option<Worker>) -> Token {
-        let shorten = self.candidate.begin(worker, None, step, self.cluster.now);
+        let mut caller = caller(worker);
+        // Each process descends from the earlier ones.
+        while let Err(Objection::LookUp(it)) = self.candidate.admit(&caller, self.cluster.now) {
+            caller.learn(it, Kinship::Possible);
+        }
+        let shorten = self.candidate.begin(&caller, step, self.cluster.now);
         let lease = self.serve(member, step, shorten);
-        self.candidate.granted(worker, step, Some(lease), self.cluster.now);
+        self.candidate.granted(&caller, step, Some(lease), self.cluster.now).unwrap();
         self.candidate.finish(step, self.cluster.now);
         lease.token
     }
@@ -79,7 +90,7 @@ impl Agent {
     }
 
     fn restart(&mut self) {
-        self.candidate = AgentCandidate::resume(self.candidate.kept(), self.cluster.now);
+        self.candidate = AgentCandidate::resume(self.candidate.kept().clone(), self.cluster.now);
     }
 
     fn duty(&self) -> AgentDuty {
@@ -147,7 +158,7 @@ fn a_late_request_shortens_no_later_step() {
     let mut agent = Agent::new();
     agent.step(0, LONG, None);
     agent.cluster.advance(Span::from_secs(24));
-    let late = agent.candidate.begin(None, None, SHORT, agent.cluster.now);
+    let late = agent.candidate.begin(&caller(None), SHORT, agent.cluster.now);
     assert!(late.is_some());
     assert_eq!(agent.candidate.lease_lasts(), LONG.ttl(), "the order may never arrive");
 
@@ -163,17 +174,17 @@ fn a_shortening_is_called_off_unless_it_was_stored_or_ordered() {
     agent.step(0, LONG, None);
     agent.cluster.advance(Span::from_secs(24));
     let now = agent.cluster.now;
-    assert!(agent.candidate.begin(None, None, SHORT, now).is_some());
-    agent.candidate.begin(None, None, LONG, now);
+    assert!(agent.candidate.begin(&caller(None), SHORT, now).is_some());
+    agent.candidate.begin(&caller(None), LONG, now);
 
     // The long step may now be granted under the old generation, which must therefore last.
     assert!(!agent.candidate.orders_shortening(false));
     assert!(!agent.candidate.orders_shortening(true));
-    agent.candidate.granted(None, SHORT, Some(agent.lease()), now);
+    agent.candidate.granted(&caller(None), SHORT, Some(agent.lease()), now).unwrap();
     agent.candidate.finish(SHORT, now);
     agent.candidate.finish(LONG, now);
 
-    assert!(agent.candidate.begin(None, None, SHORT, now).is_some());
+    assert!(agent.candidate.begin(&caller(None), SHORT, now).is_some());
     assert!(agent.candidate.orders_shortening(true));
     assert!(agent.candidate.orders_shortening(false));
     agent.restart();
@@ -199,7 +210,7 @@ fn a_restarted_agent_waits_for_the_longest_step() {
     agent.restart();
     agent.candidate.refused(true);
 
-    let end = agent.cluster.now + LONG.ttl();
+    let end = agent.cluster.now + Span::from_millis(22_500);
     assert_eq!(agent.duty(), AgentDuty::Stay(Some(end)));
     assert_eq!(agent.candidate.duty(end), AgentDuty::Leave(Some(AgentDeparture::Barred)));
 }
@@ -226,7 +237,7 @@ fn an_exit_ends_no_step_before_one_that_has_named_another_process_or_none() {
 fn a_request_that_is_not_granted_leaves_the_steps_to_their_process() {
     let mut agent = Agent::new();
     agent.step(0, LONG, Some(Worker(1)));
-    agent.candidate.begin(None, None, LONG, agent.cluster.now);
+    agent.candidate.begin(&caller(None), LONG, agent.cluster.now);
     agent.candidate.worker_exited(Worker(1), agent.cluster.now);
     assert_eq!(agent.duty(), AgentDuty::Leave(Some(AgentDeparture::Exited)));
 }
@@ -239,7 +250,7 @@ fn only_an_abandoned_delete_outlasts_a_file_that_cannot_be_marked() {
         [(None, true, false), (None, false, true), (silent, false, false)]
     {
         let mut candidate = AgentCandidate::default();
-        candidate.begin(None, None, LONG, now);
+        candidate.begin(&caller(None), LONG, now);
         candidate.give_up(departure, now);
         assert!(!candidate.may_pass_on());
 
@@ -247,7 +258,7 @@ fn only_an_abandoned_delete_outlasts_a_file_that_cannot_be_marked() {
         assert_eq!(candidate.may_pass_on(), !is_owed);
         assert_eq!(candidate.duty(now) == AgentDuty::Leave(None), is_owed);
 
-        candidate.begin(None, None, LONG, now);
+        candidate.begin(&caller(None), LONG, now);
         assert!(candidate.may_pass_on(), "a later request takes the DELETE back");
     }
 }
@@ -257,7 +268,7 @@ fn a_stopping_agent_waits_only_for_a_lease_that_may_exist() {
     let now = Instant::ZERO;
     for repeat_for in [None, Some(LONG.ttl())] {
         let mut candidate = AgentCandidate::default();
-        candidate.begin(None, None, LONG, now);
+        candidate.begin(&caller(None), LONG, now);
         if repeat_for.is_some() {
             candidate.sending();
         }
@@ -286,4 +297,37 @@ fn a_barred_leader_leaves_after_its_step_without_a_further_request() {
 
     agent.candidate.set_barred(false);
     assert_eq!(agent.candidate.duty(end), AgentDuty::Stay(Some(began + ttl)));
+}
+
+#[test]
+fn a_restart_keeps_no_long_lease_for_a_short_step() {
+    let mut agent = Agent::new();
+    agent.step(0, SHORT.with_ttl(Span::from_secs(3_600)).unwrap(), None);
+    agent.restart();
+    let chosen = SHORT.with_ttl(Span::from_secs(2)).unwrap();
+    agent.step(0, chosen, None);
+    agent.step(0, chosen, None);
+    assert_eq!(agent.lease().ttl, chosen.ttl());
+    assert_eq!(agent.duty(), AgentDuty::Stay(Some(agent.cluster.now + Span::from_secs(3))));
+}
+
+#[test]
+fn of_two_processes_with_open_requests_only_the_first_is_granted_a_step() {
+    let now = Instant::ZERO;
+    let [mut first, mut second] = [1, 2].map(|it| caller(Some(Worker(it))));
+    first.learn("2".to_owned(), Kinship::Stranger);
+    second.learn("1".to_owned(), Kinship::Stranger);
+
+    let mut candidate = AgentCandidate::default();
+    for caller in [&second, &first] {
+        assert_eq!(candidate.admit(caller, now), Ok(()));
+        candidate.begin(caller, LONG, now);
+    }
+    let in_use = Err(Objection::InUseBy("1".to_owned()));
+    assert_eq!(candidate.granted(&first, LONG, None, now), Ok(()));
+    assert_eq!(candidate.granted(&second, LONG, None, now), in_use);
+
+    let resumed = AgentCandidate::resume(candidate.kept().clone(), now);
+    assert_eq!([&first, &second].map(|it| resumed.admit(it, now)), [Ok(()), in_use]);
+    assert_eq!(resumed.admit(&second, now + LONG.ttl()), Ok(()));
 }

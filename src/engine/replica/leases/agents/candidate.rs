@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::member::CandidateLease;
 use super::steps::{AgentSteps, Kept};
-use crate::replica::{Step, Worker};
+use crate::replica::{Objection, Step, StepCaller, Worker};
 
 /// When the agent looks again at a candidate that is leaving, in case its file cannot be marked.
 const LOOK_AGAIN: Span = Span::from_secs(1);
@@ -104,8 +104,14 @@ impl AgentCandidate {
     }
 
     /// Returns what must outlast a restart of the agent.
-    pub fn kept(&self) -> Kept {
+    pub fn kept(&self) -> &Kept {
         self.steps.kept()
+    }
+
+    /// Decides whether a caller may use the candidate. This must directly precede each request and
+    /// each `DELETE`.
+    pub fn admit(&self, caller: &StepCaller, now: Instant) -> Result<(), Objection> {
+        self.steps.admit(caller, now)
     }
 
     /// Begins a request, which must end with [`finish`](Self::finish). Returns how the member must
@@ -116,15 +122,14 @@ impl AgentCandidate {
     /// Panics if the candidate [is leaving](Self::is_leaving).
     pub fn begin(
         &mut self,
-        worker: Option<Worker>,
-        process: Option<String>,
+        caller: &StepCaller,
         step: Step,
         now: Instant,
     ) -> Option<CandidateLease> {
         assert!(!self.is_leaving(), "a write for this request could undo the mark of the file");
         self.phase = Phase::Active;
-        self.named = worker.zip(process).or(self.named.take());
-        self.steps.begin(worker, step, now)
+        self.named = caller.worker.zip(caller.process.clone()).or(self.named.take());
+        self.steps.begin(caller, step, now)
     }
 
     /// Returns true if an open request must carry the order that [`begin`](Self::begin) returned.
@@ -149,17 +154,19 @@ impl AgentCandidate {
     }
 
     /// Notes that a member has granted an open request. The caller may learn of that only if
-    /// [`may_pass_on`](Self::may_pass_on) holds.
+    /// [`may_pass_on`](Self::may_pass_on) holds. Fails if another process was granted a step first.
     pub fn granted(
         &mut self,
-        worker: Option<Worker>,
+        caller: &StepCaller,
         step: Step,
         lease: Option<CandidateLease>,
         now: Instant,
-    ) {
-        self.steps.granted(worker, step, lease, now);
+    ) -> Result<(), Objection> {
+        self.admit(caller, now)?;
+        self.steps.granted(caller, step, lease, now);
         self.standing = Standing::Leading;
         (self.must_leave, self.is_barred) = (false, false);
+        Ok(())
     }
 
     /// Returns false if a release is on its way, or will be.

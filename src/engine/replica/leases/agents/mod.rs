@@ -13,8 +13,9 @@
 //!
 //! A restarted agent keeps these promises by the candidate's file. So a release waits until the
 //! file says that the identity was given up, an order to shorten until the file names it, and a
-//! step until neither the file nor a write under way has too short a time to live. If the file
-//! cannot be changed, nothing was sent, and the candidate continues as before.
+//! step until the file and all writes under way cover it. If the file cannot be changed, nothing
+//! was sent, and the candidate continues as before. The response to a step waits until the file
+//! names its process.
 //!
 //! `lock.rs` has the agent's record of a timed lock, whose number is given up like an identity.
 

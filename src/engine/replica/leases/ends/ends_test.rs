@@ -5,8 +5,8 @@ use quorumd_testkit::caught_by;
 
 use crate::replica::tests::cluster::{Cluster, timed_lock};
 use crate::replica::{
-    AgentStep, GivenUp, Moment, Step, StepAction, StepRequest, Survey, TimedAction, TimedGrants,
-    TimedRequest, with_tombstone,
+    AgentStep, GivenUp, Moment, Step, StepAction, StepCaller, StepRequest, Survey, TimedAction,
+    TimedGrants, TimedRequest, with_tombstone,
 };
 use crate::state::{
     Candidacy, EpochStart, Holder, IdempotencyKey, Operation, Outcome, Owner, OwnerEnd, Sidecar,
@@ -92,13 +92,13 @@ impl Scene {
     fn candidacy(&self) -> Candidacy {
         let (name, identity, info, value) = ("e".into(), "c".into(), String::new(), "".into());
         let (ttl, owner) = (Step::of(LENGTH).ttl(), self.owner.clone().map(Box::new));
-        Candidacy { name, identity, ttl, pid: None, uid: UID, info, value, owner }
+        Candidacy { name, identity, ttl, pid: None, uid: UID, info, value, owner, bounds: None }
     }
 
     fn step(&mut self, _: Option<Token>) -> Option<Token> {
         let (candidacy, arrived) = (self.candidacy(), self.cluster.now);
-        let mut request =
-            StepRequest { candidacy, step: Step::of(LENGTH), arrived, value: None, worker: None };
+        let (step, caller) = (Step::of(LENGTH), StepCaller::default());
+        let mut request = StepRequest { candidacy, step, arrived, value: None, caller };
         for _ in 0..4 {
             let order = AgentStep { agent: AGENT, shorten: None };
             let action =

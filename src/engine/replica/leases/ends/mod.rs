@@ -2,9 +2,11 @@
 //!
 //! A running sidecar keeps one [`GrantEnds`] for each queue entry. Where memory is not enough,
 //! because a response was lost or the sidecar has restarted, `proofs.rs` decides from the log.
+//! `processes.rs` keeps other processes away from a candidate until its steps are over.
 
 #[cfg(test)]
 mod ends_test;
+pub(crate) mod processes;
 pub(crate) mod proofs;
 
 use quorumd_base::mutant;

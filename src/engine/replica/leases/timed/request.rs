@@ -258,7 +258,7 @@ impl TimedRequest {
         let earlier = covered_by(granted).min(on_slowest_clock(ttl).less(GRACE));
         self.kept = now.since(self.arrived) + earlier;
         let owner = self.claimant(ttl, machine, now);
-        let claim = Claim { queue, token, generation: lease.generation, ttl, owner };
+        let claim = Claim { queue, token, generation: lease.generation, ttl, owner, bounds: None };
         TimedAction::Submit(Operation::Claim(claim), None)
     }
 
