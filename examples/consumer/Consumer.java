@@ -148,7 +148,7 @@ class Consumer {
         var main = Thread.currentThread();
         Runtime.getRuntime().addShutdownHook(new Thread(() -> shutDown(main)));
 
-        var id = UUID.randomUUID(); // Copies with the same id would share a token.
+        var id = UUID.randomUUID(); // Two copies with the same id could both lead.
         // pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this JVM.
         long pid = ProcessHandle.current().pid();
         var path = "/v1/lead/orders?for=" + (RENEW_WITHIN + GRACE) + "ms&id=" + id + "&pid=" + pid;

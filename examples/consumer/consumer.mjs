@@ -76,7 +76,7 @@ async function lead(shutdown, path, token, stopAt) {
 const shutdown = new AbortController();
 for (const name of ['SIGTERM', 'SIGINT']) process.on(name, () => shutdown.abort());
 
-const id = randomUUID(); // Copies with the same id would share a token.
+const id = randomUUID(); // Two copies with the same id could both lead.
 // pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 const path = `/v1/lead/orders?for=${RENEW_WITHIN + GRACE}ms&id=${id}&pid=${process.pid}`;
 let reported = '';

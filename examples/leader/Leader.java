@@ -93,7 +93,7 @@ class Leader {
         var main = Thread.currentThread();
         Runtime.getRuntime().addShutdownHook(new Thread(() -> shutDown(main)));
 
-        var id = UUID.randomUUID(); // Copies with the same id would share a token.
+        var id = UUID.randomUUID(); // Two copies with the same id could both lead.
         // pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this JVM.
         long pid = ProcessHandle.current().pid();
         var path = "/v1/lead/billing?for=5s&wait=1s&id=" + id + "&pid=" + pid;

@@ -77,7 +77,7 @@ func main() {
 	shutdown, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
 
-	id := make([]byte, 16) // Copies with the same id would share a token.
+	id := make([]byte, 16) // Two copies with the same id could both lead.
 	if _, err := rand.Read(id); err != nil {
 		panic(err)
 	}

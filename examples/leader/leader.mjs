@@ -30,7 +30,7 @@ async function work(deadline, token) {
 let stopping = false;
 for (const name of ['SIGTERM', 'SIGINT']) process.on(name, () => (stopping = true));
 
-const id = randomUUID(); // Copies with the same id would share a token.
+const id = randomUUID(); // Two copies with the same id could both lead.
 // pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 const path = `/v1/lead/billing?for=5s&wait=1s&id=${id}&pid=${process.pid}`;
 let reported = '';

@@ -45,7 +45,7 @@ stopping = threading.Event()
 for number in signal.SIGTERM, signal.SIGINT:
     signal.signal(number, lambda *_: stopping.set())
 
-me = uuid.uuid4()  # Copies with the same id would share a token.
+me = uuid.uuid4()  # Two copies with the same id could both lead.
 # pid hands over at exit. Omit it unless the work is fenced or idempotent, and in this process.
 path = f"/v1/lead/billing?for=5s&wait=1s&id={me}&pid={os.getpid()}"
 reported = ""

@@ -10,18 +10,23 @@ use std::path::{Path, PathBuf};
 
 use quorumd_base::{Span, Token};
 use quorumd_engine::replica::Kept;
+use quorumd_support::os::random_u64;
 use serde::{Deserialize, Serialize};
 
 use crate::host::ProcessIdentity;
 
 /// An empty file, which says that a caller has requested a step, a lock or a lease.
 const USED: &str = "used";
+/// A file with a random text, which the step files repeat. An agent of 0.7.0 passes on steps
+/// without updating their bounds, but it removes this file, whose name it does not know.
+const SERIES: &str = "series";
 
 /// The directory, which this agent has locked. All its methods wait for the disk.
 pub(super) struct StepFiles {
     path: PathBuf,
     /// Differs for each copy of the directory.
     place: String,
+    series: String,
     _lock: File,
 }
 
@@ -50,9 +55,14 @@ struct Content {
     names: Names,
     ttl_us: u64,
     shortening: Option<(u64, u64)>,
-    /// Without this, a step may fill the time to live.
-    step_us: Option<u64>,
-    #[serde(default)]
+    bounds: Option<Bounds>,
+}
+
+/// Without bounds of the current series, a step may fill the time to live.
+#[derive(Serialize, Deserialize)]
+struct Bounds {
+    series: String,
+    step_us: u64,
     processes: Vec<String>,
 }
 
@@ -68,7 +78,9 @@ impl StepFiles {
 
         let kernel = ProcessIdentity::current_kernel();
         let place = format!("{kernel} {} {}", metadata.dev(), metadata.ino());
-        Ok(Self { path: path.to_owned(), place, _lock: lock })
+        let series = fs::read_to_string(path.join(SERIES)).ok().filter(|it| !it.is_empty());
+        let series = series.unwrap_or_else(|| random_u64().to_string());
+        Ok(Self { path: path.to_owned(), place, series, _lock: lock })
     }
 
     /// Returns false if no agent with this directory has made a grant. Thousands of agents that
@@ -95,8 +107,11 @@ impl StepFiles {
                         it.shortening.map(|(token, generation)| (Token(token), generation));
                     let mut kept = Kept { shortening, ..Kept::default() };
                     kept.ttl = Span::from_micros(it.ttl_us);
-                    kept.bounds.length = Span::from_micros(it.step_us.unwrap_or(it.ttl_us));
-                    kept.bounds.processes = it.processes;
+                    kept.bounds.length = kept.ttl;
+                    if let Some(bounds) = it.bounds.filter(|it| it.series == self.series) {
+                        kept.bounds.length = Span::from_micros(bounds.step_us);
+                        kept.bounds.processes = bounds.processes;
+                    }
                     found.push(Found {
                         names: it.names,
                         kept,
@@ -104,6 +119,7 @@ impl StepFiles {
                     });
                 }
                 _ if file.ends_with(USED) => {}
+                _ if file.ends_with(SERIES) && fs::metadata(&file)?.len() > 0 => {}
                 _ => fs::remove_file(file)?,
             }
         }
@@ -116,9 +132,15 @@ impl StepFiles {
             names: names.clone(),
             ttl_us: kept.ttl.as_micros(),
             shortening: kept.shortening.map(|(token, generation)| (token.get(), generation)),
-            step_us: Some(kept.bounds.length.as_micros()),
-            processes: kept.bounds.processes,
+            bounds: Some(Bounds {
+                series: self.series.clone(),
+                step_us: kept.bounds.length.as_micros(),
+                processes: kept.bounds.processes,
+            }),
         };
+        if !self.path.join(SERIES).exists() {
+            fs::write(self.path.join(SERIES), &self.series)?;
+        }
         let draft = self.path.join("draft");
         fs::write(&draft, serde_json::to_vec(&content)?)?;
         fs::rename(draft, self.file(names))
@@ -140,4 +162,29 @@ impl StepFiles {
 
 fn unless_missing(result: io::Result<()>) -> io::Result<()> {
     result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bounds_count_only_until_an_agent_has_removed_their_series() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = || StepFiles::open(directory.path()).unwrap();
+        let names = |it: &str| Names { local: it.into(), identity: it.into(), path: it.into() };
+        let mut kept = Kept { ttl: Span::from_secs(40), ..Kept::default() };
+        kept.bounds.length = Span::from_secs(1);
+        let length_of_first = |files: StepFiles| {
+            let found = files.load().unwrap();
+            found.iter().find(|it| it.names.local == "a").unwrap().kept.bounds.length
+        };
+
+        open().store(&names("a"), kept.clone()).unwrap();
+        assert_eq!(length_of_first(open()), kept.bounds.length);
+
+        fs::remove_file(directory.path().join(SERIES)).unwrap();
+        open().store(&names("b"), kept.clone()).unwrap();
+        assert_eq!(length_of_first(open()), kept.ttl);
+    }
 }

@@ -57,6 +57,7 @@ impl<'a> Relayed<'a> {
                 ));
             }
             Decision::Refused(reason) => reason,
+            // Only the agent sees its callers, so it decides this itself.
             Decision::InUse(rival) => return Err(rival.refusal()),
         };
 
