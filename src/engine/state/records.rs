@@ -62,6 +62,8 @@ pub struct Lease {
     pub owner: Option<Box<Owner>>,
     /// Who has taken the lease over, after which it gets no more time. Format 9.
     pub taken_over_by: Option<TakenOverBy>,
+    /// What is true of the steps of a candidate on a member's host. Format 9.
+    pub bounds: Option<Box<super::StepBounds>>,
     /// Identifies the process of a `Bind::Process` lease to the host. Without it the lease ends
     /// with the boot of the node, as if it were bound to a connection. With `Bind::None`, it
     /// identifies a [candidate](Self::candidate).

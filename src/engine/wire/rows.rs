@@ -231,6 +231,7 @@ message! {
         14 last_claim,
         15 owner,
         17 taken_over_by,
+        20 bounds,
         _ keys,
     }
     TakenOverBy { 1 node, 2 uid }

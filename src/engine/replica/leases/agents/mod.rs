@@ -1,8 +1,8 @@
 //! Decides the steps of candidates behind an agent, which may change its member at any time.
 //!
 //! Members remember nothing about such a candidate (`member.rs`), so a change moves nothing. The
-//! agent remembers the steps (`candidate.rs`). Each of its requests may reach a member at any later
-//! time. A step is safe because the queue entry outlasts it:
+//! agent remembers the candidate (`candidate.rs`) and its steps (`steps.rs`). Each of its requests
+//! may reach a member at any later time. A step is safe because the queue entry outlasts it:
 //!
 //! - The lease cannot expire, because it was renewed after the request arrived, and its deadline
 //!   covers the step.
@@ -13,8 +13,9 @@
 //!
 //! A restarted agent keeps these promises by the candidate's file. So a release waits until the
 //! file says that the identity was given up, an order to shorten until the file names it, and a
-//! step until neither the file nor a write under way has too short a time to live. If the file
-//! cannot be changed, nothing was sent, and the candidate continues as before.
+//! step until the file and all writes under way cover it. If the file cannot be changed, nothing
+//! was sent, and the candidate continues as before. The response to a step waits until the file
+//! names its process.
 //!
 //! `lock.rs` has the agent's record of a timed lock, whose number is given up like an identity.
 
@@ -23,3 +24,4 @@ mod agents_test;
 pub(crate) mod candidate;
 pub(crate) mod lock;
 pub(crate) mod member;
+pub(crate) mod steps;
