@@ -28,7 +28,8 @@ pub struct WatchOptions {
     /// [`WatchMessage::Resync`].
     pub initial: bool,
     /// Take snapshots from this node's copy, marked as `stale`. Otherwise they are as current as a
-    /// read, and need a leader. An agent, and a daemon older than 0.8.0, refuse this.
+    /// read, and need a leader. Both need a daemon of version 0.8.0 or later. An agent refuses
+    /// this option.
     pub local: bool,
     /// Receive the previous value of each changed key too.
     pub prev: bool,

@@ -128,7 +128,8 @@ impl Put {
             Some(value) => bytes_of(value),
             None => standard_input()?.into(),
         };
-        if self.value.is_none() && value.is_empty() {
+        // `echo "$EMPTY"` writes a line break.
+        if self.value.is_none() && matches!(&value[..], b"" | b"\n") {
             check_value()?;
             let message = "nothing was stored: there is no value, and standard input is empty. \
                            Write `put KEY \"\"` for an empty value, or `put KEY -` if the input \

@@ -254,7 +254,7 @@ impl Config {
     }
 
     /// Returns the socket's group. If it does not exist, the code that creates the socket says so.
-    pub(crate) fn socket_gid(&self) -> Option<u32> {
+    fn socket_gid(&self) -> Option<u32> {
         match &self.socket.group {
             Some(group) => group.parse().ok().or_else(|| gid_of(group)),
             None => Some(rustix::process::getegid().as_raw()),

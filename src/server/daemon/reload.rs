@@ -264,12 +264,9 @@ impl Reloader {
             None => Err("a bug prevented the check of the files: see the log".to_owned()),
             Some(Err(failure)) => Err(format!("{:#}", failure.error)),
             Some(Ok(checked_files)) => {
-                let had_rules = self.config.access.is_some();
                 let changed = self.apply(host, checked_files, intent)?;
-                if had_rules != self.config.access.is_some() {
-                    let config = self.config.clone();
-                    blocking(move || access::remember(&config)).await;
-                }
+                let config = self.config.clone();
+                blocking(move || access::remember(&config)).await;
                 Ok(changed)
             }
         }

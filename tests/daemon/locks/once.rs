@@ -165,6 +165,19 @@ fn a_new_job_skips_only_an_old_due_time_from_before_its_first_start() {
 }
 
 #[test]
+fn a_job_that_is_deployed_during_a_pause_runs_for_a_due_time_in_that_pause() {
+    let cluster = single_node();
+    let job = Job::new(&cluster, "report");
+    expect_success(cluster.socket(0), &["pause", "report", "--wait", "0s"]);
+    for schedule in [FIRST, SECOND] {
+        assert_eq!((status(job.start(0, &[schedule], "true")), job.log().len()), (0, 0));
+    }
+    expect_success(cluster.socket(0), &["resume", "report"]);
+    assert_eq!(status(job.start(0, &[SECOND], "true")), 0);
+    assert_eq!(job.log(), ["2020-01-02T00:00:00Z"]);
+}
+
+#[test]
 fn a_time_zone_without_a_name_is_refused_if_the_schedule_needs_it() {
     let cluster = single_node();
     let copy = cluster.directory.path().join("localtime");

@@ -29,8 +29,8 @@ const AVERAGE_MONTH: Duration = Duration::from_secs(2_629_800);
 #[command(group = one_of("what", ["command", "unit", "skip", "history"]))]
 #[command(after_help = "\
 Have cron or a timer run the same command line on every host, at the due times or more often. The
-job runs unless it has already run for its last due time, which CMD receives in QUORUMD_DUE. A new job
-with --calendar or --timer skips that time if it is more than 15 minutes ago.
+job runs unless it has already run for its last due time, which CMD receives in QUORUMD_DUE. A new
+job with --calendar or --timer skips that time if it is more than 15 minutes ago.
 
 Exit status: that of CMD on the host that runs it, and 0 on the others.
 

@@ -1,10 +1,11 @@
 //! One start of a job on one host: takes the lock, records the run, runs it, and records its end.
 
+use std::cell::Cell;
 use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 use quorumd_base::JOB_KEY_PREFIX;
 use quorumd_client::{Hold, LockView, StatusAnswer};
 use quorumd_supervisor::candidate::requirement::Requirement;
@@ -26,6 +27,8 @@ use crate::session::Session;
 /// How many starts on one host wait for a long run: one to repeat it, and one for the due times
 /// that pass meanwhile. More would only pile up behind a job that hangs.
 const WAITERS_OF_HOST_MAX: usize = 2;
+/// A new job leaves an older due time to the scheduler that it replaces.
+const FIRST_DELAY_MAX: SignedDuration = SignedDuration::from_mins(15);
 /// Pause before the status is requested again, which can be a tenth of a second old.
 const STATUS_PAUSE: Duration = Duration::from_millis(25);
 
@@ -41,15 +44,6 @@ pub(super) struct Job<'a> {
     pub(super) retry_for: Duration,
 }
 
-/// What a start finds before it takes the lock.
-enum Finding {
-    /// It needs no lock, for this reason.
-    Nothing(String),
-    /// No host has started the job before.
-    New,
-    Due,
-}
-
 impl Job<'_> {
     /// Runs the job if it is due. Returns the exit status.
     pub(super) async fn run(&self) -> Result<u8, Failure> {
@@ -58,10 +52,9 @@ impl Job<'_> {
         let mut single =
             SingleRun::new(&self.session.client, &self.session.own, &reporter, self.ttl)?;
 
-        let check = retry_unavailable(self.retry_for, async || self.look(called).await);
-        let finding = single.unless_signalled(check).await?;
-        if let Finding::Nothing(reason) = &finding {
-            note_on_terminal(reason);
+        let check = retry_unavailable(self.retry_for, async || self.reason_to_leave(called).await);
+        if let Some(reason) = single.unless_signalled(check).await? {
+            note_on_terminal(&reason);
             return Ok(SUCCESS);
         }
 
@@ -69,8 +62,10 @@ impl Job<'_> {
         // holder finds it even if this host fails.
         let mut hold = single.lock(&self.key.name, self.retry_for).await?;
         let started = Timestamp::now();
-        let begin =
-            retry_unavailable(self.retry_for, async || self.begin(&hold, called, started).await);
+        let is_too_old = Cell::new(false);
+        let begin = retry_unavailable(self.retry_for, async || {
+            self.begin(&hold, called, started, &is_too_old).await
+        });
         let (run, runs) = match single.unless_signalled(begin).await {
             Ok(Some(begun)) => begun,
             Ok(None) => {
@@ -94,7 +89,7 @@ impl Job<'_> {
                 (hold, end) = single.run(hold, program, due, &listed.listing).await?;
                 self.finish(run, end, since.elapsed()).await
             }
-            Some(_) if matches!(finding, Finding::New) => {
+            Some(_) if is_too_old.get() => {
                 print_note(&skipped_as_new(run.due, self.schedule.next_due(started, &zone)));
                 Ok(SUCCESS)
             }
@@ -115,28 +110,28 @@ impl Job<'_> {
         result
     }
 
-    /// Finds out whether this start needs the lock. Most starts end here, without a write.
-    async fn look(&self, called: Timestamp) -> Result<Finding, Failure> {
-        if let Some(pause) = self.pause().await? {
-            return Ok(Finding::Nothing(pause));
+    /// Returns why this start needs no lock. Most starts end here, without a write.
+    async fn reason_to_leave(&self, called: Timestamp) -> Result<Option<String>, Failure> {
+        let pause = self.pause().await?;
+        let runs: Runs = self.key.read().await?;
+        // The first start is always recorded, so that every later due time runs, however late.
+        let is_first = self.is_first_start(&runs);
+        if pause.is_some() && !is_first {
+            return Ok(pause);
         }
 
-        let runs: Runs = self.key.read().await?;
-        let found = if runs.is_new() { Finding::New } else { Finding::Due };
         let Some(due) = self.owed(called, &runs, &self.zone(&runs)?) else {
-            let not_yet = || Finding::Nothing("the job has not been due yet".to_owned());
-            return Ok(if runs.is_new() { found } else { not_yet() });
+            return Ok((!is_first).then(|| "the job has not been due yet".to_owned()));
         };
         if let Some(Run { due, node, .. }) = runs.final_run(due, called, self.guarantee) {
-            let reason = format!("nothing is due: {node} has taken the run for {due}");
-            return Ok(Finding::Nothing(reason));
+            return Ok(Some(format!("nothing is due: {node} has taken the run for {due}")));
         }
 
         let node = Some(self.session.client.status().await?.node);
         let lock = self.session.client.lock_view(&self.key.name).await?;
         let waiters = lock.waiters.iter().filter(|waiter| waiter.node == node).count();
         if waiters >= WAITERS_OF_HOST_MAX && self.program.is_some() {
-            return Ok(Finding::Nothing(
+            return Ok(Some(
                 "the job is still running, and this host is already waiting for it".to_owned(),
             ));
         }
@@ -144,7 +139,7 @@ impl Job<'_> {
         if let Some(holder) = lock.holders.first().and_then(|holder| holder.node.as_ref()) {
             note_on_terminal(&format!("waiting for the run on {holder}"));
         }
-        Ok(found)
+        Ok(None)
     }
 
     /// Returns the description of the pause, drain or reboot that keeps the job from running here,
@@ -168,16 +163,16 @@ impl Job<'_> {
     }
 
     /// Records the run that is due, and returns it with all runs. `started` is when `hold` began.
+    /// `is_too_old` says if the run is skipped because the job is new, and outlasts a retry.
     async fn begin(
         &self,
         hold: &Hold,
         called: Timestamp,
         started: Timestamp,
+        is_too_old: &Cell<bool>,
     ) -> Result<Option<(Run, Runs)>, Failure> {
         // The job may have been paused while this start waited for the lock.
-        if self.pause().await?.is_some() {
-            return Ok(None);
-        }
+        let is_paused = self.pause().await?.is_some();
 
         let client = &self.session.client;
         let token = hold.token();
@@ -199,9 +194,14 @@ impl Job<'_> {
             let zone = self.zone(runs)?;
             // `called` is the later one if the clock was corrected during the wait.
             let dues = [called.min(started), started].map(|at| self.owed(at, runs, &zone));
-            let [Some(started_for), Some(due)] = dues else {
-                // From now on the job is not new, so it runs for its first due time however late.
-                if runs.is_new() {
+            let is_first = self.is_first_start(runs);
+            let is_old = |due: Timestamp| called.duration_since(due) > FIRST_DELAY_MAX;
+            is_too_old.set(is_first && dues[1].is_some_and(is_old));
+
+            // A skip runs nothing, so a pause does not prevent it.
+            let may_begin = !is_paused || is_too_old.get();
+            let ([Some(started_for), Some(due)], true) = (dues, may_begin) else {
+                if is_first {
                     runs.store = Some(store);
                     runs.time_zone = zone.iana_name().map(str::to_owned);
                 }
@@ -212,12 +212,10 @@ impl Job<'_> {
             let written_in = runs.store.filter(|old| !is_kept || old.cluster != store.cluster);
             let forgotten_until = written_in.and_then(|old| forgotten_until(old, store, &lock));
             let moment = Moment { now: started, started_for, due, forgotten_until };
-            let is_too_old = runs.is_new() && self.schedule.is_too_old_for_new_job(due, started);
+            let runs_program = self.program.is_some() && !is_too_old.get();
             let (due, state) = match runs.decide(&moment, self.guarantee) {
                 Decision::Done => return Ok(None),
-                Decision::Run(due) if self.program.is_some() && !is_too_old => {
-                    (due, State::Running)
-                }
+                Decision::Run(due) if runs_program => (due, State::Running),
                 Decision::Run(due) | Decision::Skip(due) => (due, State::Skipped),
             };
 
@@ -267,6 +265,11 @@ impl Job<'_> {
             )),
             _ => Ok(status),
         }
+    }
+
+    /// Returns true if the job is new, and has dates that another scheduler may have served.
+    fn is_first_start(&self, runs: &Runs) -> bool {
+        runs.is_new() && matches!(self.schedule, Schedule::Calendars(_))
     }
 
     fn owed(&self, now: Timestamp, runs: &Runs, zone: &TimeZone) -> Option<Timestamp> {

@@ -22,8 +22,6 @@ const DAY: RangeInclusive<SignedDuration> =
 /// A job may be one interval late before it is overdue, within these bounds.
 const SLACK_MIN: SignedDuration = SignedDuration::from_secs(5);
 const SLACK_MAX: SignedDuration = SignedDuration::from_mins(15);
-/// A new job leaves an older due time to the scheduler that it replaces.
-const FIRST_DELAY_MAX: SignedDuration = SignedDuration::from_mins(15);
 /// On a wall clock, such a short interval would pause during the repeated hour.
 const INTERVAL_IN_UTC_MAX: Duration = Duration::from_hours(1);
 
@@ -41,11 +39,6 @@ impl Schedule {
             Self::Calendars(calendars) => calendars.iter().any(|it| it.zone.is_none()),
             Self::Every(interval) => *interval > INTERVAL_IN_UTC_MAX,
         }
-    }
-
-    /// Returns true if a job that is new at `now` does not run for `due`.
-    pub(super) fn is_too_old_for_new_job(&self, due: Timestamp, now: Timestamp) -> bool {
-        matches!(self, Self::Calendars(_)) && now.duration_since(due) > FIRST_DELAY_MAX
     }
 
     /// Returns the latest due time that is not after `now`.

@@ -306,7 +306,7 @@ impl Stream {
                 delivery = self.watcher.next(PART_BYTES) => StreamEvent::Delivery(delivery),
                 () = status.changed() => StreamEvent::Status,
                 () = tokio::time::sleep_until(sent_at + silence) => self.catch_up(),
-                // The reader needs a newer position before its connection breaks, or its agent stops.
+                // The reader needs a newer position before its connection or its agent ends.
                 () = compactions.changed() => {
                     if self.reported_revision >= context.node.view().machine.watch_floor() {
                         continue;

@@ -12,16 +12,13 @@ use crate::host::AccessOptions;
 
 /// This file is in the data directory while the configuration in force has a section `access`.
 const MARKER: &str = "has-access-rules";
-/// The bits of a socket's mode that let other users than its owner connect.
-const SHARED: u32 = 0o022;
 
 /// Returns the rules, and the groups that have rights without them. Nobody has asked for the ports
-/// of `quorumd dev`, so they admit no group that its socket keeps out.
+/// of `quorumd dev`, and only its owner can reach its socket, so no group has any.
 pub(crate) fn options(config: &Config) -> AccessOptions {
     let mut options = config.access_options();
     if dev_files::has_made(config) {
-        let admitted = config.socket_gid().filter(|_| config.socket.mode & SHARED != 0);
-        options.socket_groups = admitted.into_iter().collect();
+        options.socket_groups.clear();
     }
     options
 }

@@ -20,7 +20,8 @@ use super::problem::ApiError;
 /// Longest time for reading the body of a refused request.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// The registered codings (RFC 9110, 8.4.1). Some clients send a charset there, which is harmless.
-const COMPRESSIONS: [&str; 5] = ["br", "compress", "deflate", "gzip", "zstd"];
+const COMPRESSIONS: [&str; 7] =
+    ["br", "compress", "deflate", "gzip", "x-compress", "x-gzip", "zstd"];
 
 /// The body of a request. If it is dropped before its end, a task reads and discards the rest,
 /// because many clients read no response before they have sent everything, and would report a
