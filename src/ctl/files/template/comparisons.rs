@@ -8,7 +8,7 @@ use minijinja::{Environment, Error, State, Value, filters, tests};
 
 use super::conversions::parse_bool;
 use super::operators::COMPARE;
-use super::refused;
+use super::{attributes_of, refused};
 
 /// Each operator, with the names that it has as a test.
 const TESTS: [(&str, &[&str]); 7] = [
@@ -33,6 +33,12 @@ pub(super) fn add_to(environment: &mut Environment<'_>) {
         }
     }
 
+    for (name, truth) in [("false", false), ("true", true)] {
+        environment.add_test(name, move |value: Value| {
+            let truth = Value::from(truth);
+            check_equality(&value, &truth).map(|()| tests::is_sameas(&value, &truth))
+        });
+    }
     environment.add_test("odd", |value: Value| number(value).map(tests::is_odd));
     environment.add_test("even", |value: Value| number(value).map(tests::is_even));
     environment.add_test("divisibleby", |value: Value, divisor: Value| {
@@ -46,10 +52,21 @@ pub(super) fn add_to(environment: &mut Environment<'_>) {
         [("max", filters::max), ("min", filters::min), ("sort", filters::sort)];
     for (name, filter) in ordering {
         environment.add_filter(name, move |state: &mut State, items: Value, options: Kwargs| {
-            check_sort_keys(state, &items, options.peek("attribute")?)?;
+            let attributes: Option<&str> = options.peek("attribute")?;
+            // `sort` accepts several.
+            for attribute in attributes.map_or(vec![None], |it| it.split(',').map(Some).collect()) {
+                let keys = attributes_of(state, &items, attribute)?;
+                let mut keys = sort_keys(state, &keys)?;
+                // Sorting by name is usual, even if the names are numbers.
+                if name != "sort" {
+                    keys.sort();
+                    keys.windows(2).try_for_each(|pair| check_comparison(&pair[0], &pair[1]))?;
+                }
+            }
             filter(state, items, options)
         });
     }
+    environment.add_filter("dictsort", dictsort);
 }
 
 /// Evaluates operands with operators between them, as in `1 < a <= 9`.
@@ -77,10 +94,10 @@ fn compare(
         "not in" => contains(state, right, left).map(|is_in| !is_in),
         "==" => check_equality(left, right).map(|()| left == right),
         "!=" => check_equality(left, right).map(|()| left != right),
-        "<" => check_order(left, right).map(|()| left < right),
-        "<=" => check_order(left, right).map(|()| left <= right),
-        ">" => check_order(left, right).map(|()| left > right),
-        ">=" => check_order(left, right).map(|()| left >= right),
+        "<" => check_comparison(left, right).map(|()| left < right),
+        "<=" => check_comparison(left, right).map(|()| left <= right),
+        ">" => check_comparison(left, right).map(|()| left > right),
+        ">=" => check_comparison(left, right).map(|()| left >= right),
         _ => Err(refused("unknown operator")),
     }
 }
@@ -92,8 +109,10 @@ fn contains(state: &State<'_, '_>, container: &Value, item: &Value) -> Result<bo
         }
         ValueKind::Iterable | ValueKind::Map | ValueKind::Seq => {
             let is_in = tests::is_in(state, item, container)?;
-            if !is_in && let Some(sample) = container.try_iter()?.next() {
-                check_equality(item, &sample)?;
+            if !is_in {
+                // The names of a map are alike, and reading all would make each lookup slow.
+                let count = if container.kind() == ValueKind::Map { 1 } else { usize::MAX };
+                container.try_iter()?.take(count).try_for_each(|it| check_equality(item, &it))?;
             }
             Ok(is_in)
         }
@@ -103,6 +122,10 @@ fn contains(state: &State<'_, '_>, container: &Value, item: &Value) -> Result<bo
 
 /// Only text that could be converted is refused, because JSON may have either `80` or `"auto"`.
 fn check_equality(left: &Value, right: &Value) -> Result<(), Error> {
+    if left.kind() == ValueKind::Seq && right.kind() == ValueKind::Seq {
+        let deciding = left.try_iter()?.zip(right.try_iter()?).find(|(one, other)| one != other);
+        return deciding.map_or(Ok(()), |(one, other)| check_equality(&one, &other));
+    }
     let lacks_conversion = |text: &Value, other: &Value| match (text.as_str(), other.kind()) {
         (Some(text), ValueKind::Number) => text.trim().parse().is_ok_and(f64::is_finite),
         (Some(text), ValueKind::Bool) => !text.is_empty() && parse_bool(text).is_some(),
@@ -111,6 +134,19 @@ fn check_equality(left: &Value, right: &Value) -> Result<(), Error> {
     match lacks_conversion(left, right) || lacks_conversion(right, left) {
         true => Err(mismatch(left, right)),
         false => Ok(()),
+    }
+}
+
+/// Also refuses two texts whose order is not that of their numbers, such as `"8"` and `"100"`.
+fn check_comparison(left: &Value, right: &Value) -> Result<(), Error> {
+    let number = |value: &Value| value.as_str()?.trim().parse::<f64>().ok();
+    let of_numbers =
+        number(left).zip(number(right)).and_then(|(one, other)| one.partial_cmp(&other));
+    match of_numbers {
+        Some(order) if order.is_ne() && order != left.cmp(right) => Err(refused(
+            "cannot compare numbers as text: convert the text with `| int` or `| float`",
+        )),
+        _ => check_order(left, right),
     }
 }
 
@@ -127,28 +163,25 @@ fn check_order(left: &Value, right: &Value) -> Result<(), Error> {
     }
 }
 
-/// Checks the items, or each of their `attributes`, which are separated by commas.
-fn check_sort_keys(
-    state: &mut State<'_, '_>,
-    items: &Value,
-    attributes: Option<&str>,
-) -> Result<(), Error> {
-    let Some(attributes) = attributes else {
-        let mut previous = None;
-        for item in items.try_iter()? {
-            state.consume_fuel(1)?;
-            if let Some(previous) = previous.replace(item.clone()) {
-                check_order(&previous, &item)?;
-            }
+/// Returns the items of `keys`, if they have an order.
+fn sort_keys(state: &State<'_, '_>, keys: &Value) -> Result<Vec<Value>, Error> {
+    let mut checked: Vec<Value> = Vec::new();
+    for key in keys.try_iter()? {
+        state.consume_fuel(1)?;
+        if let Some(previous) = checked.last() {
+            check_order(previous, &key)?;
         }
-        return Ok(());
-    };
-    for attribute in attributes.split(',') {
-        let options = Kwargs::from_iter([("attribute", Value::from(attribute.trim()))]);
-        let keys = state.apply_filter("map", &[items.clone(), options.into()])?;
-        check_sort_keys(state, &keys, None)?;
+        checked.push(key);
     }
-    Ok(())
+    Ok(checked)
+}
+
+fn dictsort(state: &mut State<'_, '_>, map: &Value, options: Kwargs) -> Result<Value, Error> {
+    let by: Option<&str> = options.peek("by")?;
+    let column = if by == Some("value") { "1" } else { "0" };
+    let pairs = filters::dictsort(map, options)?;
+    let keys = attributes_of(state, &pairs, Some(column))?;
+    sort_keys(state, &keys).map(|_| pairs)
 }
 
 fn number(value: Value) -> Result<Value, Error> {

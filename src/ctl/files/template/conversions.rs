@@ -71,34 +71,33 @@ pub(super) fn from_json(text: &str) -> Result<Value, Error> {
     let trees = json_tree::trees(text.trim_start_matches('\u{feff}'), RepeatedNames::LastWins);
     let trees = trees.map_err(|error| refused(format!("not valid JSON: {error}")))?;
     match <[Tree; 1]>::try_from(trees) {
-        Ok([tree]) => Ok(from_tree(tree)),
+        Ok([tree]) => from_tree(tree),
         Err(trees) => Err(refused(format!("not valid JSON: {} values, not one", trees.len()))),
     }
 }
 
-fn from_tree(tree: Tree) -> Value {
+fn from_tree(tree: Tree) -> Result<Value, Error> {
     match tree {
-        Tree::Binary(text) | Tree::Text(text) => Value::from(text),
+        Tree::Binary(text) | Tree::Text(text) => Ok(Value::from(text)),
         Tree::List(items) => items.into_iter().map(from_tree).collect(),
-        Tree::Literal(spelling) => from_literal(&spelling),
+        Tree::Literal(spelling) => from_literal(&spelling).ok_or_else(too_large),
         Tree::Map(map) => {
-            Value::from_pairs(map.into_iter().map(|(name, it)| (name, from_tree(it))))
+            let pairs = map.into_iter().map(|(name, tree)| from_tree(tree).map(|it| (name, it)));
+            Ok(Value::from_pairs(pairs.collect::<Result<Vec<_>, Error>>()?))
         }
     }
 }
 
-/// A number that does not fit becomes an invalid value, which fails only a template that uses it.
-fn from_literal(spelling: &str) -> Value {
-    let number = match spelling {
-        "null" => return Value::from(()),
-        "true" | "false" => return Value::from(spelling == "true"),
+fn from_literal(spelling: &str) -> Option<Value> {
+    match spelling {
+        "null" => Some(Value::from(())),
+        "true" | "false" => Some(Value::from(spelling == "true")),
         _ if spelling.contains(['.', 'e', 'E']) => spelling.parse::<f64>().ok().map(Value::from),
         _ => match spelling.parse::<i64>() {
             Ok(small) => Some(Value::from(small)),
             Err(_) => spelling.parse::<i128>().ok().map(Value::from),
         },
-    };
-    number.unwrap_or_else(|| too_large().into())
+    }
 }
 
 fn too_large() -> Error {

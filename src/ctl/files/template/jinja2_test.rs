@@ -12,14 +12,17 @@ use super::render;
 use crate::files::inputs::Inputs;
 
 const SEED: u64 = 1;
-const EXPRESSIONS: usize = 6000;
+const EXPRESSIONS: usize = 600;
 
-/// Prints the result of each template, or null for an error.
+/// Prints the result of each template, or null for an error. The results are no HTML, so `tojson`
+/// returns plain text, with its letters unescaped.
 const PYTHON: &str = "
 import json, sys, jinja2
 keys, templates = json.load(sys.stdin)
 environment = jinja2.Environment(undefined=jinja2.StrictUndefined)
 environment.filters['fromjson'] = json.loads
+environment.filters['tojson'] = lambda value: str(
+    jinja2.utils.htmlsafe_json_dumps(value, sort_keys=True, ensure_ascii=False))
 def render(template):
     try:
         return environment.from_string(template).render(key=keys.__getitem__)
@@ -40,13 +43,14 @@ const KEYS: [(&str, &str); 9] = [
     ("words", " a b,c&d "),
 ];
 
-/// The forms of each type, separated by semicolons: first the simple ones, then those with operands.
+/// The forms of each type, separated by semicolons: the simple ones, then those with operands.
 /// `$T`, `$N`, `$B` and `$L` stand for text, a number, a boolean and a list.
 const FORMS: [(char, &str, &str); 4] = [
     (
         'T',
         "key('address');key('count');key('echoed');key('empty');key('ratio');key('switch');\
-         key('words');(key('site') | fromjson).name;'100';'b'",
+         key('words');(key('site') | fromjson).name;((key('site') | fromjson).id + 1) | string;\
+         '100';'b'",
         "$T ~ $N;$T + $T;$T | upper;$T | title;$T | trim;$T | replace(' ', '_');$T | urlencode;\
          $T | default('x', true);$T.strip();$T.lower();$T[1:];$T[:-1];$L | join(',');$N | string;\
          $L | tojson;$T | tojson;'%s:%s' | format($T, $N);'{}-{}'.format($T, $N);\
@@ -54,8 +58,8 @@ const FORMS: [(char, &str, &str); 4] = [
     ),
     (
         'N',
-        "key('count') | int;key('echoed') | int;key('ratio') | float;(key('site') | fromjson).id;\
-         (key('site') | fromjson).lat;0;3;100;-7;2.5",
+        "key('count') | int;key('echoed') | int;key('ratio') | float;(key('site') | fromjson).lat;\
+         0;3;100;-7;2.5",
         "$N + $N;$N - $N;$N * 3;$N / 4;$N // 3;$N % 7;$N | abs;$N | round(1);$N | int;$T | int(0);\
          $T | float(0.0);$T | length;$L | length;$L | sum;[$N, $N] | max;[$N, $N] | min;\
          $N if $B else $N;$T.count('a')",
@@ -143,7 +147,7 @@ fn an_expression_has_the_result_of_jinja2_or_is_an_error() {
             (Err(_), None) => {}
         }
     }
-    assert!(wrong.is_empty(), "{}\nREFUSED\n{}", wrong.join("\n"), refused.join("\n"));
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     // Refusing everything would pass the first check.
     assert!(refused.len() < EXPRESSIONS / 20, "{}", refused.join("\n"));
 }

@@ -6,27 +6,50 @@
 
 use super::source::{Kind, Piece, pieces, tokens};
 
+const LINE_BREAKS: [char; 2] = ['\n', '\r'];
+
 /// Returns the template with these markers. Those that its author has written stay.
 pub(super) fn with_markers(source: &str) -> String {
     let pieces = pieces(source);
-    let mut lines = Lines { has_text: vec![false], current: 0, blocks: Vec::new() };
+    let mut lines = Lines { all: vec![Line::default()], current: 0, blocks: Vec::new() };
     let line_of_piece: Vec<usize> = (0..pieces.len()).map(|at| lines.read(&pieces, at)).collect();
 
     let mut marked = String::with_capacity(source.len());
+    // The line of the previous piece, if that is a tag which disappears with its line.
+    let mut disappearing = None;
     for (piece, line) in pieces.iter().zip(line_of_piece) {
-        let is_kept = lines.has_text[line] && matches!(piece.kind, Kind::Comment | Kind::Statement);
-        let marker = |delimiter: &str| if is_kept && delimiter.len() == 2 { "+" } else { "" };
-        let Piece { open, inner, close, .. } = *piece;
-        marked.extend([open, marker(open), inner, marker(close), close]);
+        let Piece { kind, open, mut inner, close } = *piece;
+        let Line { has_text, has_part_of_block } = lines.all[line];
+        if kind == Kind::Text && disappearing.is_some() {
+            // minijinja keeps the blanks after a tag, and with them the line break.
+            let rest = inner.trim_start_matches([' ', '\t']);
+            if rest.starts_with(LINE_BREAKS) || (rest.is_empty() && disappearing == Some(line)) {
+                inner = rest;
+            }
+        }
+        disappearing = (!has_text && close.len() == 2).then_some(line);
+
+        let is_kept = has_text && matches!(kind, Kind::Comment | Kind::Statement);
+        let indentation = if is_kept && !has_part_of_block && open.len() == 2 { "+" } else { "" };
+        let line_break = if is_kept && close.len() == 2 { "+" } else { "" };
+        marked.extend([open, indentation, inner, line_break, close]);
     }
     marked
 }
 
-/// The lines so far. A line break inside a tag, or one that a `-` removes, does not end a line.
+/// The lines so far. A line break inside a tag, or one that a `{%-` removes, does not end a line.
 struct Lines {
-    has_text: Vec<bool>,
+    all: Vec<Line>,
     current: usize,
     blocks: Vec<Block>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Line {
+    has_text: bool,
+    /// True if an `if` or a `for` of this line begins or ends in another one. Indentation before
+    /// such a tag would be printed in a different branch or turn than the text after the tag.
+    has_part_of_block: bool,
 }
 
 /// A statement whose end has not been read yet.
@@ -43,26 +66,20 @@ impl Lines {
         let piece = &pieces[at];
         match piece.kind {
             Kind::Comment => {}
-            Kind::Expression => self.has_text[self.current] = true,
+            Kind::Expression => self.all[self.current].has_text = true,
             Kind::Statement => return self.read_statement(piece),
             Kind::Text => {
-                let mut text = piece.inner;
-                if pieces[..at].last().is_some_and(|before| before.close.starts_with('-')) {
-                    text = text.trim_start();
-                }
-                if pieces.get(at + 1).is_some_and(|after| after.open.ends_with('-')) {
-                    text = text.trim_end();
-                }
-                self.read_text(text);
+                let is_joined = pieces.get(at + 1).is_some_and(|next| next.open.ends_with('-'));
+                self.read_text(if is_joined { piece.inner.trim_end() } else { piece.inner });
             }
         }
         self.current
     }
 
     fn read_text(&mut self, text: &str) {
-        for part in text.split_inclusive('\n') {
-            self.has_text[self.current] |= !part.trim().is_empty();
-            if part.ends_with('\n') {
+        for part in text.split_inclusive(LINE_BREAKS) {
+            self.all[self.current].has_text |= !part.trim().is_empty();
+            if part.ends_with(LINE_BREAKS) {
                 self.begin_line();
             }
         }
@@ -95,26 +112,27 @@ impl Lines {
     fn add_branch(&mut self) {
         if let Some(Block::Branches { lines, follows_text }) = self.blocks.last_mut() {
             lines.push(self.current);
-            *follows_text |= self.has_text[self.current];
+            *follows_text |= self.all[self.current].has_text;
         }
     }
 
     fn end_block(&mut self) {
         match self.blocks.pop() {
-            // The rendering can jump from the text before one tag to the line break after another.
-            Some(Block::Branches { lines, follows_text: true }) => {
-                for line in lines {
-                    self.has_text[line] = true;
+            Some(Block::Branches { lines, follows_text }) => {
+                for &line in &lines {
+                    // The rendering can jump from the text before one tag to the end of another.
+                    self.all[line].has_text |= follows_text;
+                    self.all[line].has_part_of_block |= lines.first() != lines.last();
                 }
             }
             Some(Block::Definition { outer_line }) => self.current = outer_line,
-            Some(Block::Branches { .. }) | None => {}
+            None => {}
         }
     }
 
     fn begin_line(&mut self) {
-        self.current = self.has_text.len();
-        self.has_text.push(false);
+        self.current = self.all.len();
+        self.all.push(Line::default());
     }
 }
 

@@ -3,10 +3,10 @@
 //! A template can read the keys of its entry and the list of services, and nothing else: no file,
 //! no program, no other template. The values of keys are data and are never run as templates.
 //!
-//! minijinja does the work. `conversions.rs` and `comparisons.rs` adapt its filters and tests to
-//! values that are all text. Where it has neither an option nor a hook, the source (`source.rs`) is
-//! checked or rewritten first: `expression_depth.rs`, `line_breaks.rs`, `namespace_cycle.rs` and
-//! `operators.rs`.
+//! minijinja does the work. `conversions.rs`, `comparisons.rs` and `omissions.rs` replace those of
+//! its filters and tests that would give a wrong value. Where it has neither an option nor a hook,
+//! the source (`source.rs`) is checked or rewritten first: `expression_depth.rs`, `line_breaks.rs`,
+//! `namespace_cycle.rs` and `operators.rs`.
 
 mod comparisons;
 mod conversions;
@@ -15,6 +15,7 @@ mod expression_depth;
 mod jinja2_test;
 mod line_breaks;
 mod namespace_cycle;
+mod omissions;
 mod operators;
 mod source;
 #[cfg(test)]
@@ -26,8 +27,10 @@ use std::sync::Arc;
 use std::{fs, panic, thread};
 
 use minijinja::syntax::SyntaxConfig;
-use minijinja::value::Value;
-use minijinja::{AutoEscape, Environment, Error, ErrorKind, Template, UndefinedBehavior, context};
+use minijinja::value::{Kwargs, Rest, Value};
+use minijinja::{
+    AutoEscape, Environment, Error, ErrorKind, State, Template, UndefinedBehavior, context,
+};
 use minijinja_contrib::pycompat;
 use quorumd_base::limits;
 use quorumd_support::os::decode_text;
@@ -87,7 +90,13 @@ pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String
     let mut environment = environment();
 
     let of = Arc::clone(inputs);
-    environment.add_function("key", move |name: &str, default: Option<Value>| {
+    environment.add_function("key", move |name: &str, default: Rest<Value>| {
+        // An `Option` would take `none` for a missing argument.
+        let default = match &default[..] {
+            [] => None,
+            [default] => Some(default.clone()),
+            _ => return Err(Error::from(ErrorKind::TooManyArguments)),
+        };
         let found = of.key(name).map_err(refused)?.map(Value::from);
         found.or(default).ok_or_else(|| refused(format!("the key {name:?} does not exist")))
     });
@@ -149,7 +158,19 @@ fn environment<'a>() -> Environment<'a> {
     minijinja_contrib::add_to_environment(&mut environment);
     comparisons::add_to(&mut environment);
     conversions::add_to(&mut environment);
+    omissions::add_to(&mut environment);
     environment
+}
+
+/// Returns this attribute of each item. Without one, returns the items.
+fn attributes_of(
+    state: &mut State<'_, '_>,
+    items: &Value,
+    attribute: Option<&str>,
+) -> Result<Value, Error> {
+    let Some(attribute) = attribute else { return Ok(items.clone()) };
+    let options = Kwargs::from_iter([("attribute", Value::from(attribute.trim()))]);
+    state.apply_filter("map", &[items.clone(), options.into()])
 }
 
 fn refused(text: impl Into<String>) -> Error {

@@ -77,6 +77,7 @@ fn edits(piece: &Piece<'_>) -> Vec<Edit> {
             }
             "and" | "or" | "if" | "else" | "not" | "in" if is_name => run.add(&token),
             "not" if words.get(at + 1) == Some(&"in") => edits.push((token, String::new())),
+            "recursive" if piece.keyword() == Some("for") && at + 1 == words.len() => {}
             "," | ":" | "=" | "and" | "or" | "if" | "else" | "not" => run.finish(&mut edits),
             "==" | "!=" | "<" | "<=" | ">" | ">=" | "in" => {
                 let operator =

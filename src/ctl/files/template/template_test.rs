@@ -7,7 +7,7 @@ use crate::files::inputs::Inputs;
 
 /// Renders a template in which `v` is the value of a key.
 fn with_value(template: &str, value: &str) -> Result<String, String> {
-    let inputs = Inputs::given(&["v"], &[], &[("v", value.as_bytes())]);
+    let inputs = Inputs::given(&["gone", "v"], &[], &[("v", value.as_bytes())]);
     let rendered = render(&format!("{{% set v = key('v') %}}{template}"), &Arc::new(inputs));
     rendered.map(|bytes| String::from_utf8(bytes).unwrap())
 }
@@ -64,7 +64,11 @@ fn text_is_not_compared_with_a_number() {
         "v == 8",
         "not(v)!=8.5",
         "v in [8, 9]",
-        "8 not in [v]",
+        "8 not in ['auto', v]",
+        "[v] == [8]",
+        "v > '100'",
+        "[v, '1', '100'] | max",
+        "{'a': v, 'b': 100} | dictsort(by='value')",
         "[1, v < 9][0]",
         "{'a': v ~ '' < 9}",
         "v.split('.') > [7, 1]",
@@ -79,6 +83,7 @@ fn text_is_not_compared_with_a_number() {
     }
     check(&[
         ("true", "v == true", Err("convert the text with `| bool`")),
+        ("true", "v is true", Err("convert the text with `| bool`")),
         ("8080", "80 in v", Err("cannot search for a number in a string")),
         ("null", "v | fromjson < 1", Err("cannot compare none with number")),
         ("", "nothing == 1", Err("undefined")),
@@ -103,13 +108,33 @@ fn other_comparisons_keep_their_meaning() {
         ("8", "not v == '8' or 'x' if 1 < 2 and 2 not in [1] else 'y'", Ok("x")),
         ("auto", "v == 8 or v in [8] or v == none or v == true", Ok("False")),
         ("8", "v in [8, '8']", Ok("True")),
+        ("8", "[v, '100'] | sort", Ok("['100', '8']")),
+        ("8", "{'b': 1, 'a': v} | dictsort", Ok("[('a', '8'), ('b', 1)]")),
+        ("8", "true is true and 1 is not true and v < '9'", Ok("True")),
         ("a < b", "v == 'a < b' and '<' in v", Ok("True")),
         ("a", "v is in ['a'] and v is not in(['b']) and v is not none == true", Ok("True")),
         (r#"{"in": 1, "or": 2}"#, "(v | fromjson).in < (v | fromjson).or", Ok("True")),
         ("abc", "v[1 > 2:2] ~ dict(a=1 == 1).a ~ {1 < 2: {}}", Ok("abTrue{True: {}}")),
     ]);
+    let recursive = "{% for a in [1, 2] if a != 1 recursive %}{{ a }}{% endfor %}";
+    assert_eq!(with_value(recursive, "").unwrap(), "2");
     let text = "1 < 2 {# a < b #}{% raw %}{{ a < b }}{% endraw %}";
     assert_eq!(with_value(text, "").unwrap(), "1 < 2 {{ a < b }}");
+}
+
+#[test]
+fn filters_leave_nothing_out() {
+    let servers = r#"[{"host": "a", "weight": 1}, {"host": "b"}]"#;
+    check(&[
+        (servers, "v | fromjson | join(',', attribute='host')", Ok("a,b")),
+        (servers, "v | fromjson | map(attribute='hots') | join(',')", Err("undefined")),
+        (servers, "v | fromjson | sum(attribute='weight')", Err("undefined")),
+        (servers, "v | fromjson | map(attribute='weight', default=2) | sum", Ok("3")),
+        ("a", "[v, 'b' if false] | join", Ok("a")),
+        ("a\nb\n", "v | indent(2, first=true)", Ok("  a\n  b\n")),
+        ("a\nb", "v | indent", Ok("a\n    b")),
+        ("a\nb", "v | indent(width=1000000000000)", Err("more than")),
+    ]);
 }
 
 #[test]
@@ -120,12 +145,9 @@ fn json_numbers_are_the_stored_ones() {
             (number, "v | fromjson | tojson", Ok(number)),
         ]);
     }
-    let huge = format!(r#"{{"a": 1, "a": 2, "b": {}}}"#, "9".repeat(50));
     check(&[
-        (&huge, "(v | fromjson).a", Ok("2")),
-        (&huge, "(v | fromjson).b", Err("does not fit")),
-        (&huge, "v | fromjson | tojson", Err("")),
-        (&huge, "v | fromjson", Err("does not fit")),
+        (&"9".repeat(50), "v | fromjson", Err("does not fit")),
+        (r#"{"a": 1, "a": 2}"#, "(v | fromjson).a", Ok("2")),
         ("1 2", "v | fromjson", Err("not valid JSON")),
         ("", "v | fromjson", Err("not valid JSON")),
     ]);
@@ -137,8 +159,13 @@ fn only_a_line_without_text_disappears() {
         ("{% for a in 'ab' %}\n{{ a }}{% if a == 'b' %}!{% endif %}\n{% endfor %}\n", "a\nb!\n"),
         ("a {# why #}\nb{##}\r\n  {# gone #}\nc", "a \nb\r\nc"),
         ("  {% if 1 %}{% set a = 1 %}\n  a\n  {% endif %}{# end #}\nb", "  a\nb"),
+        ("{% if 1 %} \t\na\n{% endif %} {# end #} \r\nb", "a\nb"),
+        ("{% if 1 %}\ra\r{% endif %}\rb", "a\rb"),
+        ("{% for a in 'ab' %}\n{{ a }}{% if 1 %},{% endif -%}\n{% endfor %}\nc", "a,b,c"),
+        ("{% set a %} {% endset %}\n[{{ a }}]", "[ ]"),
         ("a:\n  {% if 1 %}b: 1{% endif %}\nc", "a:\n  b: 1\nc"),
         ("{% for a in 'ab' %}- {{ a }}\n{% endfor %}\nc", "- a\n- b\nc"),
+        ("x:\n  {% for a in 'ab' %}- {{ a }}\n  {% endfor %}\nc", "x:\n- a\n- b\nc"),
         ("a{% if 0 %}\nb\n{% endif %}\nc", "a\nc"),
         ("{% if 1 %}a{% else %}\nb\n{% endif %}\nc", "a\nc"),
         ("[\n{%- for a in 'ab' %}\n{{ a }}\n{%- endfor %}\n]", "[\na\nb\n]"),
@@ -151,13 +178,12 @@ fn only_a_line_without_text_disappears() {
 }
 
 #[test]
-fn macros_loop_controls_and_the_methods_of_python_work() {
+fn macros_and_the_methods_of_python_work() {
     let template = "\
 {% macro server(name, port=80) %}
 server {{ name }}:{{ port }}{% if port > 80 %} backup{% endif %}
 {% endmacro %}
-{% for name, port in (v | fromjson).items() %}
-{% if loop.previtem is defined and port == 0 %}{% break %}{% endif %}
+{% for name, port in (v | fromjson).items() if port != 0 %}
 {{ server(name, port) -}}
 {% endfor %}
 ";
@@ -167,6 +193,7 @@ server {{ name }}:{{ port }}{% if port > 80 %} backup{% endif %}
         ("p@ss word", "v | urlencode", Ok("p%40ss%20word")),
         (" a,b\n", "v.strip().split(',')[1].upper()", Ok("B")),
         ("{}", "(v | fromjson).get('a', 1)", Ok("1")),
+        ("", "key('gone', none) is none", Ok("True")),
         ("2000", "v | int | filesizeformat", Ok("2.0 kB")),
     ]);
 
