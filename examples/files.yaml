@@ -38,7 +38,7 @@ files:
     #   lines  the values, one on each line
     ##prefix: app/env/
     ##format: env
-    # With env: the variables that keys may set, by name or by a pattern such as DB_*.
+    # Required with env: the variables that keys may set, by name or by a pattern such as DB_*.
     ##variables: [LOG_LEVEL, DB_*]
 
   ##upstreams:

@@ -32,10 +32,10 @@ const STATE_DIRECTORY: &str = "/var/lib/quorumd-files";
 /// Reads the configuration file. Relative paths in the file are relative to its directory.
 pub fn load(path: &Path) -> Result<Options, String> {
     let (options, warnings) = yaml::load(path, read).map_err(|error| error.to_string())?;
-    let mut warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
+    let warnings: Vec<String> = warnings.iter().map(ToString::to_string).collect();
     if path.metadata().is_ok_and(|file| file.is_file() && file.mode() & 0o002 != 0) {
         let path = path.display();
-        warnings.push(format!("every user can add commands to {path}: run `chmod o-w {path}`"));
+        return Err(format!("every user can add commands to {path}: run `chmod o-w {path}`"));
     }
     Ok(Options { warnings, ..options })
 }
@@ -280,14 +280,16 @@ fn read_content(
 fn read_format(place: &str, section: &mut Section<'_>, report: &mut Report) -> Setting<Format> {
     let name = format!("{place}.variables");
     let listed = section.take("variables");
-    let env = Format::Env(Variables(texts(&name, listed, report, variables::pattern)));
+    let env = Format::Env(Variables(
+        texts(&name, listed, report, variables::pattern).unwrap_or_default(),
+    ));
     let choices = [("json", Format::Json), ("env", env), ("lines", Format::Lines)];
     let format = section.text("format", report, |text| one_of(text, &choices));
     match (&format, listed) {
         (Setting::Given(at, Format::Env(_)), None) => {
-            let text = "is missing, so anyone who can write to the prefix can set any variable: \
+            let text = "is missing, so anyone who can write to the prefix could set any variable: \
                 list the allowed names or patterns, such as [DB_HOST, APP_*]";
-            report.warnings.push((*at, format!("`{name}` {text}")));
+            report.errors.push((*at, format!("`{name}` {text}")));
         }
         (Setting::Given(_, Format::Env(_)) | Setting::Bad, _) | (_, None) => {}
         (_, Some(node)) => report.errors.push((node.at, format!("`{name}` is for `format: env`"))),

@@ -31,7 +31,7 @@ fn write(root: &Path, beneath: &str, content: &[u8]) -> Result<(), String> {
 }
 
 fn found(content: &[u8], mode: u32) -> Found {
-    Found { content: content.to_vec(), ownership: own(mode) }
+    Found { content: content.to_vec(), ownership: own(mode), acl: None }
 }
 
 fn names(directory: &Path) -> Vec<String> {
@@ -311,7 +311,8 @@ fn a_prefix_becomes_one_document() {
         let made = make(&entry(prefix), &Arc::new(Inputs::given(&[], &["up/"], records)));
         made.map(|it| String::from_utf8(it.unwrap()).unwrap()).map_err(|it| it.to_string())
     };
-    let env = document(Format::Env(Variables::default()), records).unwrap();
+    let any = || Variables(["A*", "C*", "E"].map(str::to_owned).into());
+    let env = document(Format::Env(any()), records).unwrap();
     assert_eq!(env, "A_B=\"1\"\nC_D=\"say \\\"\\$HOME\\\" \\`x\\` \\\\ end\"\nE=\"\"\n");
     let json: serde_json::Value =
         serde_json::from_str(&document(Format::Json, records).unwrap()).unwrap();
@@ -321,8 +322,8 @@ fn a_prefix_becomes_one_document() {
     let error = |format, key: &str, value: &str| {
         document(format, &[(key, value.as_bytes()), ("up/a-b", b"")]).unwrap_err()
     };
-    assert!(error(Format::Env(Variables::default()), "up/a_b", "").contains("give one variable"));
-    assert!(error(Format::Env(Variables::default()), "up/1", "").contains("gives no name"));
+    assert!(error(Format::Env(any()), "up/a_b", "").contains("give one variable"));
+    assert!(error(Format::Env(any()), "up/1", "").contains("gives no name"));
     assert!(error(Format::Lines, "up/x", "a\nb").contains("more than one line"));
     assert_eq!(document(Format::Json, &[]).unwrap_err(), "no key begins with \"up/\"");
 }
@@ -420,16 +421,14 @@ fn hostile_names_are_not_published_but_reported() {
 #[test]
 fn a_key_sets_only_listed_variables_and_dangerous_ones_only_by_their_name() {
     for (listed, key, refusal) in [
-        (None, "up/db/host", None),
-        (None, "up/ld-preload", Some("LD_PRELOAD, which can take over")),
-        (None, "up/path", Some("PATH, which can take over")),
-        (None, "up/bash/env", Some("BASH_ENV, which can take over")),
-        (Some("DB_*"), "up/db/host", None),
-        (Some("DB"), "up/db/host", Some("DB_HOST, which is not in `variables`")),
-        (Some("P*"), "up/path", Some("PATH, which can take over")),
-        (Some("PATH"), "up/path", None),
+        ("L*", "up/ld-preload", Some("LD_PRELOAD, which can take over")),
+        ("B*", "up/bash/env", Some("BASH_ENV, which can take over")),
+        ("DB_*", "up/db/host", None),
+        ("DB", "up/db/host", Some("DB_HOST, which is not in `variables`")),
+        ("P*", "up/path", Some("PATH, which can take over")),
+        ("PATH", "up/path", None),
     ] {
-        let format = Format::Env(Variables(listed.map(|it: &str| vec![it.to_owned()])));
+        let format = Format::Env(Variables(vec![listed.to_owned()]));
         let entry = entry(ContentOptions::Prefix { prefix: "up/".to_owned(), format });
         match (make(&entry, &Arc::new(Inputs::given(&[], &["up/"], &[(key, b"x")]))), refusal) {
             (Ok(_), None) => {}

@@ -93,7 +93,9 @@ impl RenderedFile {
         let content = self.render(inputs.clone()).await?;
         let found = location.found()?;
         let kept = found.as_ref().map(|found| ownership.keeping(found.ownership, &self.entry));
-        let wanted = content.map(|content| Found { content, ownership: kept.unwrap_or(ownership) });
+        let acl = found.as_ref().and_then(|found| found.acl.clone());
+        let wanted =
+            content.map(|content| Found { content, ownership: kept.unwrap_or(ownership), acl });
 
         let there = fingerprint(found.as_ref());
         // Without a note, the program is expected to use the file that is there.

@@ -14,8 +14,8 @@ use quorumd_base::{limits, log};
 use quorumd_support::os::random_u64;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Uid, fchmod, fchown, fstat,
-    fsync, linkat, open, openat2, renameat, statat, unlinkat,
+    AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Uid, XattrFlags, fchmod, fchown,
+    fgetxattr, fsetxattr, fstat, fsync, linkat, open, openat2, renameat, statat, unlinkat,
 };
 use rustix::io::Errno;
 
@@ -32,6 +32,9 @@ const PREVIOUS: &str = "previous";
 const ABSENT: &str = "absent";
 /// Other users cannot read a new file by default, because a key may hold a secret.
 const NEW_MODE: u32 = 0o640;
+/// The extended attribute with a file's ACL, and the largest size of an attribute (xattr(7)).
+const ACL: &str = "system.posix_acl_access";
+const ACL_BYTES_MAX: usize = 64 * 1024;
 
 /// Flags of openat2(2) that refuse links of all kinds and `..`.
 pub(super) const BENEATH: ResolveFlags =
@@ -58,6 +61,8 @@ pub(super) struct Location {
 pub(super) struct Found {
     pub(super) content: Vec<u8>,
     pub(super) ownership: Ownership,
+    /// With an ACL, the group bits of the mode are only its mask. Without, the group gets them.
+    pub(super) acl: Option<Vec<u8>>,
 }
 
 /// New content beside the file, complete and on disk. Dropping this removes the new content.
@@ -171,6 +176,7 @@ impl Location {
             .map_err(failed("open", &self.path))?;
         let stat = fstat(&file).map_err(failed("examine", &self.path))?;
         self.check_kind(&stat)?;
+        let acl = read_acl(&file).map_err(failed("read the ACL of", &self.path))?;
         let mut content = Vec::new();
         // A longer file differs from every rendered file, so that one more byte is enough.
         File::from(file)
@@ -179,7 +185,7 @@ impl Location {
             .map_err(|error| format!("cannot read {}: {error}", self.path.display()))?;
         let ownership =
             Ownership { uid: stat.st_uid, gid: stat.st_gid, mode: stat.st_mode & 0o7777 };
-        Ok(Some(Found { content, ownership }))
+        Ok(Some(Found { content, ownership, acl }))
     }
 
     /// Writes new content beside the file, with owner and mode, and syncs the content to disk.
@@ -369,6 +375,10 @@ impl Staged<'_> {
                 )
             })?;
         }
+        if let Some(acl) = &wanted.acl {
+            fsetxattr(&self.file, ACL, acl, XattrFlags::empty())
+                .map_err(failed("set the ACL of", &path))?;
+        }
         // The mode comes last, because a change of owner may clear bits of the mode (chown(2)).
         fchmod(&self.file, Mode::from_raw_mode(wanted.ownership.mode))
             .map_err(failed("set the mode of", &path))?;
@@ -405,7 +415,7 @@ impl Drop for Trial<'_> {
 pub(super) fn fingerprint(file: Option<&Found>) -> String {
     match file {
         None => "absent".to_owned(),
-        Some(Found { content, ownership: Ownership { uid, gid, mode } }) => {
+        Some(Found { content, ownership: Ownership { uid, gid, mode }, .. }) => {
             format!("{} {uid}:{gid} {mode:o}", hash(content))
         }
     }
@@ -414,6 +424,15 @@ pub(super) fn fingerprint(file: Option<&Found>) -> String {
 /// Returns the SHA-256 of a content in hexadecimal digits.
 pub(super) fn hash(content: &[u8]) -> String {
     digest(&SHA256, content).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn read_acl(file: impl AsFd) -> Result<Option<Vec<u8>>, Errno> {
+    let mut acl = vec![0_u8; ACL_BYTES_MAX];
+    match fgetxattr(file, ACL, &mut acl[..]) {
+        Ok(length) => Ok(Some(acl[..length].to_vec())),
+        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Refuses a directory in which other users could exchange the file.

@@ -4,7 +4,7 @@
 //! program load other code, which would give this writer the rights of the reading service.
 
 /// Variables with which loaders, shells and common runtimes find code or trust. No such list is
-/// complete, which is why an entry without `variables` gets a warning.
+/// complete, which is why each entry must have `variables`.
 const DANGEROUS: &str = "\
     LD_* GCONV_PATH GLIBC_TUNABLES HOSTALIASES LOCPATH MALLOC_TRACE NLSPATH \
     PATH HOME SHELL TMPDIR XDG_* EDITOR VISUAL PAGER LESSOPEN \
@@ -16,22 +16,21 @@ const DANGEROUS: &str = "\
     GIT_ASKPASS GIT_CONFIG* GIT_EXEC_PATH GIT_SSH GIT_SSH_COMMAND SSH_ASKPASS \
     OPENSSL_CONF OPENSSL_ENGINES OPENSSL_MODULES SSL_CERT_DIR SSL_CERT_FILE";
 
-/// The setting `variables`: whole names, and beginnings with a `*`. `None` if the entry has none.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Variables(pub(super) Option<Vec<String>>);
+/// The setting `variables`: whole names, and beginnings with a `*`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Variables(pub(super) Vec<String>);
 
 impl Variables {
     /// Returns why a key may not set this variable, if it may not.
     pub(super) fn refusal(&self, name: &str) -> Option<&'static str> {
-        match &self.0 {
-            Some(list) if list.iter().any(|listed| listed == name) => None,
-            Some(list) if !list.iter().any(|pattern| matches(pattern, name)) => {
-                Some("is not in `variables`")
-            }
-            _ if DANGEROUS.split(' ').any(|pattern| matches(pattern, name)) => {
-                Some("can take over the program that reads the file")
-            }
-            _ => None,
+        if self.0.iter().any(|listed| listed == name) {
+            None
+        } else if !self.0.iter().any(|pattern| matches(pattern, name)) {
+            Some("is not in `variables`")
+        } else if DANGEROUS.split(' ').any(|pattern| matches(pattern, name)) {
+            Some("can take over the program that reads the file")
+        } else {
+            None
         }
     }
 }

@@ -273,7 +273,7 @@ files:
   far: {path: HOME/out/nowhere/a, key: k}
   gone: {path: HOME/out/gone, key: k, on_missing: remove}
   user: {path: HOME/out/user, key: k, owner: nobody-of-this-name}
-  all: {path: HOME/out/all, prefix: k/, format: env}
+  all: {path: HOME/out/all, prefix: k/, format: env, variables: [X]}
   good: {path: HOME/out/good, key: k, owner: \"UID\"}
 ";
     let uid = rustix::process::geteuid().as_raw().to_string();

@@ -40,9 +40,8 @@ fn one_of_several_documents_can_be_chosen() {
     let socket = cluster.socket(0);
     let profiles = file(&cluster, "app.yml", "port: 80\n---\nspring.profiles: dev\nhosts: [a]\n");
 
-    let (status, _, warning) = ctl(socket, &["import", "all", &profiles]);
-    assert_eq!(status, Some(0));
-    assert!(warning.contains("\n  2: spring.profiles is \"dev\""), "{warning}");
+    let error = expect_failure(socket, &["import", "all", &profiles], 2);
+    assert!(error.contains("\n  2: spring.profiles is \"dev\""), "{error}");
 
     let (status, _, warning) = ctl(socket, &["import", "dev", &profiles, "--document", "2"]);
     assert_eq!((status, warning.as_str()), (Some(0), ""));
@@ -59,13 +58,13 @@ fn one_of_several_documents_can_be_chosen() {
 fn env_and_properties_files_are_parsed_only_as_the_source() {
     let cluster = one_node("");
     let socket = cluster.socket(0);
-    for (name, content) in [("tree/.env", "A=$B"), ("tree/a.properties", "b.c=2")] {
+    for (name, content) in [("tree/.env", "A='$B'"), ("tree/a.properties", "b.c=2")] {
         expect_success(socket, &["import", "file", &file(&cluster, name, content)]);
     }
     expect_success(socket, &["import", "tree", &path(&cluster, "tree")]);
 
     assert_eq!(expect_success(socket, &["list", "file/"]), "file/A\t$B\nfile/b.c\t2\n");
-    let whole = "tree/.env\tA=$B\ntree/a.properties\tb.c=2\n";
+    let whole = "tree/.env\tA='$B'\ntree/a.properties\tb.c=2\n";
     assert_eq!(expect_success(socket, &["list", "tree/"]), whole);
 }
 

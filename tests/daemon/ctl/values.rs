@@ -1,10 +1,13 @@
 //! Values on their way into and out of the store: none is misread, and none reaches a report.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 use crate::ctl::cli::expect_success;
-use crate::ctl::files::{Service, once, out, start};
-use crate::support::harness::{Cluster, Options, wait_until};
+use crate::ctl::files::{Service, configure, once, out, start};
+use crate::support::harness::{Cluster, Options, report_skipped, wait_until};
 use crate::support::http::ask;
 
 #[test]
@@ -60,6 +63,45 @@ files:
     for entry in ["files.a", "files.b", "files.c"] {
         service.until_logged(entry, "hunter2");
     }
+}
+
+#[test]
+fn a_rendered_file_keeps_its_acl() {
+    const ACL: &str = "system.posix_acl_access";
+    let cluster = start(1, "files_directories: [HOME/out]\nfiles: {f: {path: HOME/out/f, key: k}}");
+    let node = &cluster.nodes[0];
+    let path = out(node, "f");
+    fs::write(&path, "old").unwrap();
+    // Version 2 with the entries of `u::rw,u:4711:r,g::-,m::r,o::-`, whose mode is 0640.
+    let entries: [(u32, u32, u32); 5] =
+        [(1, 6, !0), (2, 4, 4711), (4, 0, !0), (16, 4, !0), (32, 0, !0)];
+    let words = entries.into_iter().flat_map(|(tag, rights, id)| [tag | (rights << 16), id]);
+    let acl = Vec::from_iter([2].into_iter().chain(words).flat_map(u32::to_le_bytes));
+    if let Err(error) = setxattr(&path, ACL, &acl, XattrFlags::empty()) {
+        return report_skipped(&format!("this file system has no ACLs: {error}"));
+    }
+
+    node.put("k", "new").expect(201);
+    assert_eq!(once(node).0, 0);
+    assert_eq!(fs::read_to_string(&path).unwrap(), "new");
+    let mut kept = vec![0_u8; acl.len()];
+    getxattr(&path, ACL, &mut kept[..]).unwrap();
+    assert_eq!(kept, acl);
+}
+
+#[test]
+fn files_does_not_start_if_others_could_choose_its_commands_or_variables() {
+    let cluster = start(1, "");
+    let node = &cluster.nodes[0];
+    let entry = "f: {path: HOME/out/f, prefix: env/, format: env}";
+    configure(node, &format!("files_directories: [HOME/out]\nfiles: {{{entry}}}"));
+    let (status, said) = once(node);
+    assert!(status == 2 && said.contains("`files.f.variables` is missing"), "{said}");
+
+    configure(node, "");
+    fs::set_permissions(node.home.join("files.yaml"), fs::Permissions::from_mode(0o666)).unwrap();
+    let (status, said) = once(node);
+    assert!(status == 2 && said.contains("chmod o-w"), "{said}");
 }
 
 #[test]

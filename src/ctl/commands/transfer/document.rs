@@ -61,7 +61,7 @@ pub(super) fn read(
     read_trees(trees?, document, prefix)
 }
 
-/// Reads the keys of all parsed documents, or of one `document`.
+/// Reads the keys of the parsed input, or of one `document` in it.
 pub(super) fn read_trees(
     trees: Vec<Tree>,
     document: Option<NonZeroUsize>,
@@ -72,14 +72,11 @@ pub(super) fn read_trees(
         None => trees,
     };
 
+    selection::check_no_choice(&trees)?;
+
     let mut source = Source::new(prefix);
-    source.merge_warning = selection::warning(&trees);
     for tree in trees {
-        // Documents that are alternatives usually fail here, with a duplicate key.
-        read_document(tree, prefix, &mut source).map_err(|error| match &source.merge_warning {
-            Some(warning) => format!("{error}; {warning}"),
-            None => error,
-        })?;
+        read_document(tree, prefix, &mut source)?;
     }
     Ok(source)
 }

@@ -7,16 +7,17 @@ use super::format::Setting;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
-const BACKTICKS: &str = "is stored with its backticks, but dotenv for Node.js reads them as \
-    quotes: use single or double quotes";
+const BACKTICKS: &str = "the value begins with a backtick, which only some programs read as a \
+    quote: use single or double quotes";
+const REFERENCE: &str = "the value seems to refer to a variable, which is not expanded: write the \
+    variable's value, or use single quotes to keep the $";
+
 const ESCAPE: &str = "has a backslash that is read as an escape, but some dotenv libraries keep \
     it: check the value";
 const HASH: &str = "is stored with its #, but dotenv for Node.js begins a comment there: quote \
     the value, or put a space before the comment";
 const KEPT_BACKSLASH: &str = "is stored with its backslash, but some dotenv libraries read an \
     escape there: check the value";
-const REFERENCE: &str = "is stored with its $ as written, but some dotenv libraries expand a \
-    variable there: if you mean a variable, write its value";
 const SPACE: &str = "is stored with an unusual space at its start or end, which dotenv libraries \
     remove: delete the space, or quote the value";
 
@@ -32,19 +33,10 @@ pub(super) fn settings(text: &str) -> Result<Vec<Setting>, String> {
             continue;
         }
         let (name, (value, ambiguity)) = assignment(first, lines.by_ref().map(|(_, text)| text))
-            .map_err(|error| located(error, line, &settings))?;
+            .map_err(|error| format!("line {line}: {error}"))?;
         settings.push(Setting { line, name: name.to_owned(), value, ambiguity });
     }
     Ok(settings)
-}
-
-fn located(error: &str, line: usize, earlier: &[Setting]) -> String {
-    match earlier.last() {
-        Some(last) if last.ambiguity == Some(BACKTICKS) && !last.value[1..].contains('`') => {
-            format!("line {line}: {error}; use quotes for the backtick in line {}", last.line)
-        }
-        _ => format!("line {line}: {error}"),
-    }
 }
 
 fn is_blank_or_comment(text: &str) -> bool {
@@ -77,10 +69,14 @@ fn unquoted(text: &str) -> Result<Value, &'static str> {
         return Err("the value ends with a backslash, which only some programs read as a \
                     continuation: use double quotes to continue it, or single quotes to keep it");
     }
+    if value.starts_with('`') {
+        return Err(BACKTICKS);
+    }
+    if value.match_indices('$').any(|(at, _)| is_reference(&value[at + 1..])) {
+        return Err(REFERENCE);
+    }
 
     let ambiguities = [
-        (value.starts_with('`'), BACKTICKS),
-        (value.match_indices('$').any(|(at, _)| is_reference(&value[at + 1..])), REFERENCE),
         (value.contains('#'), HASH),
         (value.contains("\\$"), KEPT_BACKSLASH),
         (value.trim() != value, SPACE),
@@ -113,6 +109,7 @@ fn quoted<'a>(
                     return Err("text follows the quoted value: a quote is missing, or needs a \
                                 backslash before it");
                 }
+                '$' if quote == '"' && is_reference(rest) => return Err(REFERENCE),
                 '\\' if quote == '"' => match letters.next() {
                     None => continue 'lines,
                     Some('n') => value.push('\n'),
@@ -137,9 +134,6 @@ fn is_inner_quote(text: &str) -> bool {
 
 fn quoted_ambiguity(quote: char, letter: char, rest: &str) -> Option<&'static str> {
     match (quote, letter, rest.chars().next()) {
-        // python-dotenv expands this form even within single quotes.
-        (_, '$', Some('{')) => Some(REFERENCE),
-        ('"', '$', _) if is_reference(rest) => Some(REFERENCE),
         ('"', '\\', Some('n' | 'r')) => None,
         ('"', '\\', None | Some('t' | '"' | '\\' | '$' | '`')) => Some(ESCAPE),
         ('\'', '\\', _) if is_inner_quote(rest) => Some(ESCAPE),

@@ -102,7 +102,7 @@ impl Import {
         if source.values.is_empty() {
             print_note(&format!("warning: {name} has no keys to import"));
         }
-        for warning in source.merge_warning.iter().chain(&source.line_warnings) {
+        for warning in &source.line_warnings {
             print_note(&format!("warning: {warning}"));
         }
         if source.dropped_flags > 0 {

@@ -26,14 +26,14 @@ pub(super) fn select(mut documents: Vec<Tree>, number: NonZeroUsize) -> Result<T
     }
 }
 
-/// Returns a warning if `documents` could be alternatives, which the records of a list are not.
-pub(super) fn warning(documents: &[Tree]) -> Option<String> {
+/// Refuses documents that could be alternatives, which the records of a list are not.
+pub(super) fn check_no_choice(documents: &[Tree]) -> Result<(), String> {
     let is_record = |tree: &Tree| matches!(tree, Tree::Map(fields) if dump::is_listed(fields));
     if documents.len() < 2 || documents.iter().all(is_record) {
-        return None;
+        return Ok(());
     }
-    Some(format!(
-        "the input has {} documents, which are merged unless you choose one with --document N:{}",
+    Err(format!(
+        "the input has {} documents, so choose one with --document N:{}",
         documents.len(),
         list(documents)
     ))

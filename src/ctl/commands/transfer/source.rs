@@ -18,8 +18,6 @@ pub(super) struct Source {
     pub(super) skipped: BTreeMap<Bytes, Skip>,
     /// Number of keys from Consul whose flags are not 0.
     pub(super) dropped_flags: usize,
-    /// The warning that several documents were merged.
-    pub(super) merge_warning: Option<String>,
     /// A warning for each line that repeats a name, or that other programs read differently.
     pub(super) line_warnings: Vec<String>,
     bytes: u64,
@@ -32,7 +30,6 @@ impl Source {
             values: BTreeMap::new(),
             skipped: BTreeMap::new(),
             dropped_flags: 0,
-            merge_warning: None,
             line_warnings: Vec::new(),
             bytes: 0,
         }

@@ -117,13 +117,13 @@ fn a_merge_key_adds_the_names_that_a_map_lacks() {
 fn several_documents_are_named() {
     let text = "---\npassword: x\n---\n---\nspring:\n  config.activate: {on-profile: dev}\n---\n";
     let expected = "\
-the input has 2 documents, which are merged unless you choose one with --document N:
+the input has 2 documents, so choose one with --document N:
   1: has \"password\"
   2: spring.config.activate.on-profile is \"dev\"";
-    assert_eq!(read("", text).unwrap().merge_warning.unwrap(), expected);
+    assert_eq!(read("", text).unwrap_err(), expected);
     assert!(read("", "a: 1\n---\na: 2").unwrap_err().contains("--document"));
-    assert!(read("", r#"{"a": 1} {"b": 2}"#).unwrap().merge_warning.is_some());
-    assert_eq!(read("", "---\na: 1\n---\n").unwrap().merge_warning, None);
+    assert!(read("", r#"{"a": 1} {"b": 2}"#).unwrap_err().contains("--document"));
+    assert_eq!(keys("---\na: 1\n---\n"), "p/a=1");
 }
 
 #[test]
@@ -152,7 +152,6 @@ fn dumps_are_read_without_their_leased_keys_and_folders() {
     for text in [consul, etcd, listed, &slurped] {
         assert_eq!(keys(text), "p/a=\\xff p/b=");
         assert_eq!(read("", text).unwrap().skipped.len(), 1);
-        assert_eq!(read("", text).unwrap().merge_warning, None);
         assert!(read("q", text).unwrap_err().contains("outside of the prefix \"q/\""));
     }
     assert_eq!(read("", consul).unwrap().dropped_flags, 1);
@@ -167,7 +166,6 @@ fn invalid_input_is_refused_with_its_cause() {
         ("a: {b: 1}\na: {c: 1}", "duplicate key \"a\" at line 2"),
         ("{\"a\": 1,\n\"a\": 1}", "duplicate key \"a\" at line 2"),
         ("a/b: 1\na: {b: 1}", "duplicate key \"a/b\""),
-        ("a: 1\n---\na: 2", "duplicate key"),
         ("a: [!!binary '!']", "invalid base64"),
         ("a: {<<: [defaults]}", "a merge key needs maps"),
         ("a: {<<: [[{b: 1}]]}", "a merge key needs maps"),
@@ -217,10 +215,11 @@ fn assert_sets(name: &str, text: &str, key: &'static str, value: &'static str) {
 fn an_env_file_is_read_without_expansion() {
     for (text, value) in [
         ("# it's\n\n export\tA = b: c  # d", "b: c"),
-        ("A=#b#c=${D}\\n", "#b#c=${D}\\n"),
+        ("A=#b#c=5$\\n", "#b#c=5$\\n"),
+        ("A='${B}'", "${B}"),
         ("A= # empty", ""),
         ("A=' $b\\n\n# c\\' # d", " $b\\n\n# c\\"),
-        (r#"A="\"\\\$\`\n\d'$B""#, "\"\\$`\n\\d'$B"),
+        (r#"A="\"\\\$\`\n\d'\$B""#, "\"\\$`\n\\d'$B"),
         ("A=\"b\\\nc\n\nD=é\"", "bc\n\nD=é"),
         ("A=1\nA=2", "2"),
     ] {
@@ -237,10 +236,6 @@ fn a_value_that_dotenv_libraries_read_differently_gets_a_warning() {
     let warnings =
         |text| read_file(".env", format!("\nA={text}").as_bytes()).unwrap().line_warnings;
     for (text, value, cause) in [
-        ("$B", "$B", "expand"),
-        ("\"x${B}\"", "x${B}", "expand"),
-        ("'${B}'", "${B}", "expand"),
-        ("`b`", "`b`", "backticks"),
         ("b#c", "b#c", "comment"),
         ("b\u{a0}", "b\u{a0}", "space"),
         (r"'it\'s \'b\''", "it's 'b'", "keep"),
@@ -286,7 +281,9 @@ fn json_and_yaml_are_read_under_other_names() {
 fn an_unreadable_file_is_refused_with_its_line_or_format() {
     for (name, bytes, cause) in [
         (".env", &b"A='\n'\nB"[..], "line 3: expected NAME=value"),
-        (".env", b"A=`b\nc`", "backtick in line 1"),
+        (".env", b"A=`b\nc`", "line 1: the value begins with a backtick"),
+        (".env", b"\nA=db://$B/c", "line 2: the value seems to refer to a variable"),
+        (".env", b"A=\"\\t${B}\"", "line 1: the value seems to refer to a variable"),
         (".env", b"A B=1", "line 1: expected NAME=value"),
         (".env", b"A=\"b: c", "line 1: the closing quote"),
         (".env", b"A='b\nC='d'", "line 1: text follows"),
