@@ -1,6 +1,6 @@
 //! Ends the grants from before a sidecar's restart, as `server/sidecar/inherited.rs` does.
 
-use quorumd_base::NodeId;
+use quorumd_base::{Feature, NodeId};
 use quorumd_engine::replica::{Survey, Worker};
 use quorumd_engine::state::{Owner, Sidecar};
 
@@ -21,6 +21,16 @@ pub fn process_name(worker: Worker) -> String {
 }
 
 impl Cluster {
+    /// A daemon catches up before it surveys its own host. From format 9 on, the state machine
+    /// voids each release that a stale state could cause, which is tested by leaving that out.
+    pub(crate) fn may_survey(&self, host: usize) -> bool {
+        self.nodes[host].process.as_ref().is_some_and(|process| {
+            let machine = &read(&process.view).machine;
+            Feature::UnsharedLeases.is_in(machine.format())
+                || machine.applied_index() >= self.oracle.truth.machine().applied_index()
+        })
+    }
+
     /// Lets a member serve the survey of a sidecar on `host`.
     pub(crate) fn inherit(&mut self, member: usize, host: NodeId, clock: &Clock, start: u64) {
         if !self.serves_steps(member) {

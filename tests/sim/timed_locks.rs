@@ -93,7 +93,7 @@ impl Cluster {
         self.plan(LOOK_EVERY, SimEvent::TimedReleases);
         self.serve_agent_locks();
         for host in 0..self.nodes.len() {
-            if self.rng.chance(1, 6) {
+            if self.rng.chance(1, 6) && self.may_survey(host) {
                 let node = &self.nodes[host];
                 self.inherit(host, node.id, &node.clock.clone(), node.boot);
             }

@@ -112,11 +112,6 @@ impl Lease {
         self.owner.as_deref().is_none_or(|owner| owner.shared_with(grant).as_ref() == Some(owner))
     }
 
-    /// Returns true if a further lock was acquired under a candidate's lease. It names no process.
-    fn has_other_locks(&self) -> bool {
-        self.keys.iter().filter_map(|key| parse_queue_key(key)).count() > 1
-    }
-
     /// Adds the owner of a claim from `host`, before the generation is raised.
     pub(super) fn add_owner(&mut self, host: NodeId, claimant: Option<&Owner>) {
         let claimant = claimant.filter(|_| host == self.node);
@@ -160,7 +155,12 @@ impl StateMachine {
     }
 
     fn may_end(&self, lease: &Lease) -> bool {
-        lease.owner.is_some() && !lease.has_other_locks() && !self.is_pinned(lease.id)
+        // The sender of an `End` may have a stale state, in which the lease is not shared.
+        let is_shared = match Feature::UnsharedLeases.is_in(self.format) {
+            true => lease.is_shared(),
+            false => lease.keys.iter().filter_map(|key| parse_queue_key(key)).count() > 1,
+        };
+        lease.owner.is_some() && !is_shared && !self.is_pinned(lease.id)
     }
 
     /// Applies `Operation::End`.
