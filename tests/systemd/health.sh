@@ -297,12 +297,12 @@ unfenced_daemons() {
 # own ExecStopPost=.
 failed_starts() {
     local fence
-    on_all install -d -o nobody /run/work
+    on_all install -d -o nobody /run/state
     put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes User=nobody \
-        Environment=DIRECTORY=/run/work \
-        "ExecStart=sh -c 'touch /run/work/%N; test ! -e /run/refuse'" \
-        "ExecStop=sh -c 'id -un >>/run/work/stops' ; rm \${DIRECTORY}/%N" 'ExecStop=test ! -e /run/refuse' \
-        'ExecStopPost=test ! -e /run/work/%N'
+        Environment=DIRECTORY=/run/state \
+        "ExecStart=sh -c 'touch /run/state/%N; test ! -e /run/refuse'" \
+        "ExecStop=sh -c 'id -un >>/run/state/stops' ; rm \${DIRECTORY}/%N" 'ExecStop=test ! -e /run/refuse' \
+        'ExecStopPost=test ! -e /run/state/%N'
     for fence in '' 'fence: reboot'; do
         service_file box 'units: [box]' "$fence"
         on_all systemctl daemon-reload
@@ -312,10 +312,10 @@ failed_starts() {
         inside web3 systemctl start quorumd-service@box
         fails_over "a failed start fails over, although its stop fails too (${fence:-no fence})"
 
-        inside web2 test ! -e /run/work/box
-        is nobody 'inside web2 sort -u /run/work/stops'
-        is nobody 'inside web3 cat /run/work/stops'
-        on_all rm -f /run/refuse /run/work/stops
+        inside web2 test ! -e /run/state/box
+        is nobody 'inside web2 sort -u /run/state/stops'
+        is nobody 'inside web3 cat /run/state/stops'
+        on_all rm -f /run/refuse /run/state/stops
         shown "that stop has removed what the start had left, and a clean stop runs only once"
     done
 }

@@ -38,9 +38,8 @@ const IF_START_FAILED: &str = r#"[ -e "$1/$INVOCATION_ID" ] && shift && exec "$@
 pub fn setting(directory: &str) -> String {
     let script = format!("{ENTER}\n    {SCRIPT}").replace('$', "$$").replace('\n', " \\\n");
     let directory = directory.replace('\\', r"\\");
-    format!(
-        "ExecStopPost=-+/bin/sh -c '{script}' \\\n    quorumd-end-record {directory} {ENDS} %n {NOTE}"
-    )
+    let arguments = format!("quorumd-end-record {directory} {ENDS} %n {NOTE}");
+    format!("ExecStopPost=-+/bin/sh -c '{script}' \\\n    {arguments}")
 }
 
 /// Returns the setting that runs one command of `ExecStop=` after a failed start, whatever the
@@ -56,9 +55,8 @@ pub fn cleanup_setting(directory: &str, stop_command: &str) -> Option<String> {
     let dollar = if prefixes.contains(':') { "$" } else { "$$" };
     let script = IF_START_FAILED.replace('$', dollar);
     let directory = directory.replace('\\', r"\\");
-    Some(format!(
-        "ExecStopPost=-{prefixes}/bin/sh -c '{script}' \\\n    {CLEANUP} {directory}/{ENDS} {command}"
-    ))
+    let arguments = format!("{CLEANUP} {directory}/{ENDS} {command}");
+    Some(format!("ExecStopPost=-{prefixes}/bin/sh -c '{script}' \\\n    {arguments}"))
 }
 
 /// The record of a unit that is at rest.

@@ -159,7 +159,7 @@ fn omission(unit: &UnitState, start: Option<&str>) -> Option<String> {
 }
 
 /// Returns true if a start has failed by itself before any `ExecStart=` succeeded. The stop was
-/// attempted then, and whatever its result, a host that lacks the pool must not keep it from others.
+/// attempted then, and whatever its result, a host that lacks the pool must not block others.
 fn was_start_refused(unit: &UnitState, start: &str) -> bool {
     let Some(first) = results(start).next().filter(|fields| has_run(fields)) else {
         return !matches!(unit.result.as_str(), "core-dump" | "signal" | "success" | "timeout");
