@@ -254,12 +254,14 @@ unfenced_container() {
     until_so 30 "the stop has failed" listed 'cannot stop on web2: the ExecStop= of box' box
     fails_with 'cannot stop on web2' ctl doctor
     inside web2 systemctl kill --signal=KILL --kill-whom=main quorumd-service@box
+    until_so 30 "the guard has taken over" prints 'quorumctl has ended' journal web2 -u quorumd-service@box
     inside web3 test ! -e /run/box
     shown "without fence, a failed stop keeps the service, and is a problem"
 
     cut_off web2
     until_so 60 "the lease of web2 expires" inside web3 test -e /run/box
     heal web2
+    until_so 60 "web2 is ready" ready web2
     until_so 60 "the list names the leftover" listed 'it may still run on web2' box
     inside web2 rm /run/box /run/quorumd-service/box/failed-stop
     until_so 30 "web2 is a standby" has_standbys box 1

@@ -177,6 +177,10 @@ async fn store_report(
     match before.filter(|before| Group::of(id.kind, before) == group) {
         Some(before) => {
             report.failure = report.failure.or(before.failure.clone());
+            // The guard of a killed supervisor reports the stop, but has not read the file.
+            if report.state == CandidateState::Stopping && report.file.is_none() {
+                report.file.clone_from(&before.file);
+            }
             // A crash or a reboot does not begin a new rollout.
             if let (Some(file), Some(earlier)) = (&mut report.file, &before.file)
                 && file.settings == earlier.settings
