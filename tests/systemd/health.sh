@@ -255,12 +255,14 @@ unfenced_container() {
     until_so 30 "the stop has failed" listed 'cannot stop on web2: the ExecStop= of box' box
     fails_with 'cannot stop on web2' ctl doctor
     inside web2 systemctl kill --signal=KILL --kill-whom=main quorumd-service@box
+    until_so 30 "the guard has taken over" prints 'quorumctl has ended' journal web2 -u quorumd-service@box
     inside web3 test ! -e /run/box
     shown "without fence, a failed stop keeps the service, and is a problem"
 
     cut_off web2
     until_so 60 "the lease of web2 expires" inside web3 test -e /run/box
     heal web2
+    until_so 60 "web2 is ready" ready web2
     until_so 60 "the list names the leftover" listed 'it may still run on web2' box
     inside web2 rm /run/box /run/quorumd-service/box/failed-stop
     until_so 30 "web2 is a standby" has_standbys box 1
@@ -298,12 +300,12 @@ unfenced_daemons() {
 # own ExecStopPost=.
 failed_starts() {
     local fence
-    on_all install -d -o nobody /run/work
+    on_all install -d -o nobody /run/state
     put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes User=nobody \
-        Environment=DIRECTORY=/run/work \
-        "ExecStart=sh -c 'touch /run/work/%N; test ! -e /run/refuse'" \
-        "ExecStop=sh -c 'id -un >>/run/work/stops' ; rm \${DIRECTORY}/%N" 'ExecStop=test ! -e /run/refuse' \
-        'ExecStopPost=test ! -e /run/work/%N'
+        Environment=DIRECTORY=/run/state \
+        "ExecStart=sh -c 'touch /run/state/%N; test ! -e /run/refuse'" \
+        "ExecStop=sh -c 'id -un >>/run/state/stops' ; rm \${DIRECTORY}/%N" 'ExecStop=test ! -e /run/refuse' \
+        'ExecStopPost=test ! -e /run/state/%N'
     for fence in '' 'fence: reboot'; do
         service_file box 'units: [box]' "$fence"
         on_all systemctl daemon-reload
@@ -313,10 +315,10 @@ failed_starts() {
         inside web3 systemctl start quorumd-service@box
         fails_over "a failed start fails over, although its stop fails too (${fence:-no fence})"
 
-        inside web2 test ! -e /run/work/box
-        is nobody 'inside web2 sort -u /run/work/stops'
-        is nobody 'inside web3 cat /run/work/stops'
-        on_all rm -f /run/refuse /run/work/stops
+        inside web2 test ! -e /run/state/box
+        is nobody 'inside web2 sort -u /run/state/stops'
+        is nobody 'inside web3 cat /run/state/stops'
+        on_all rm -f /run/refuse /run/state/stops
         shown "that stop has removed what the start had left, and a clean stop runs only once"
     done
 }
