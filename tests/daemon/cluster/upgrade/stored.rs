@@ -236,7 +236,7 @@ fn adopt_boot_id(directory: &Path) {
 fn adopt_step_files(directory: &Path) {
     let metadata = directory.metadata().unwrap();
     let files = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
-    for file in files.filter(|file| !file.ends_with("used")) {
+    for file in files.filter(|file| !file.ends_with("used") && !file.ends_with("series")) {
         let mut content: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
         let (kernel, _) = content["place"].as_str().unwrap().split_once(' ').unwrap();
         content["place"] = format!("{kernel} {} {}", metadata.dev(), metadata.ino()).into();
