@@ -376,7 +376,10 @@ impl Cluster {
         self.candidates.grants.granted(lease, Grant { worker, until, gone_by });
 
         let rest_of_step = until.saturating_sub(self.now);
-        if rest_of_step > SECOND && self.faults.may_crash() && self.rng.chance(1, 6) {
+        // A step that fills its lease leaves a restarted daemon no room for an error.
+        let fills_lease = request.step.step.ttl() == request.step.step.least_ttl();
+        let odds = if fills_lease { 1 } else { 6 };
+        if rest_of_step > SECOND && self.faults.may_crash() && self.rng.chance(1, odds) {
             let host = self.candidates.programs[request.program].host;
             self.plan(0, SimEvent::RestartAndDrain(host));
         }
