@@ -170,7 +170,7 @@ fn commands_send_the_expected_requests() {
 fn a_takeover_does_not_become_a_release_if_the_daemon_is_too_old() {
     let problem = r#"{"type":"t","title":"t","status":404,"code":"no_such_route","detail":"d"}"#;
     let (sent_requests, status) =
-        run_line("lock l --release 7 --yes", || Reply::json(404, problem));
+        run_line("lock l --release 7 --yes", move || Reply::json(404, problem));
     assert_eq!((sent_requests, status), (vec!["POST /v1/takeover?lock=l&token=7".to_owned()], 4));
 }
 

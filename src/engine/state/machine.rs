@@ -230,84 +230,82 @@ impl StateMachine {
         self.applied_term = term;
     }
 
-    fn execute(&mut self, command: &Command, effects: &mut Effects) -> Outcome {
+    fn execute(&mut self, command: &Command, out: &mut Effects) -> Outcome {
         let request = command.request;
+        let taker = |uid: &u32| TakenOverBy { node: command.owner().node, uid: *uid };
         match &command.operation {
             Operation::AbortRestore { id } => self.abort_restore(*id),
-            Operation::Acquire(acquire) => self.acquire(command.owner(), acquire, effects),
+            Operation::Acquire(acquire) => self.acquire(command.owner(), acquire, out),
             Operation::AcquireTimed { acquire, owner } => {
-                self.acquire_timed(command, acquire, owner.as_deref(), effects)
+                self.acquire_timed(command, acquire, owner.as_deref(), out)
             }
-            Operation::AdoptLeases { leases } => self.adopt(request, leases, effects),
+            Operation::AdoptLeases { leases } => self.adopt(request, leases, out),
             Operation::Audit { .. } => Outcome::Done { revision: self.revision },
-            Operation::BeginRestore { id } => {
-                self.begin_restore(*id, Revision(self.revision.get() + limits::RESTORE_REVISIONS))
-            }
+            Operation::BeginRestore { id } => self.begin_restore(*id, self.restore_revision()),
             Operation::BeginRestoreAt { id, revision } => self.begin_restore(*id, *revision),
             Operation::BindLease { lease, process } => self.bind(request, *lease, process),
-            Operation::CancelWait { queue, token } => self.cancel_wait(queue, *token, effects),
-            Operation::Claim(claim) => self.claim(command, claim, effects),
-            Operation::Compact { revision } => self.compact(*revision, effects),
-            Operation::Delete { selection, condition } => {
-                self.delete(selection, *condition, effects)
-            }
+            Operation::CancelWait { queue, token } => self.cancel_wait(queue, *token, out),
+            Operation::Claim(claim) => self.claim(command, claim, out),
+            Operation::Compact { revision } => self.compact(*revision, out),
+            Operation::Delete { selection, condition } => self.delete(selection, *condition, out),
             Operation::DeleteRest { selection, after, deleted } => {
-                self.delete_several(selection, Some(after), *deleted, effects)
+                self.delete_several(selection, Some(after), *deleted, out)
             }
             Operation::End { queue, token, generation, reason } => {
-                self.end_owned(queue, *token, *generation, *reason, effects)
+                self.end_owned(queue, *token, *generation, *reason, out)
             }
-            Operation::ExpireLeases { term, leases } => self.expire(*term, leases, effects),
+            Operation::ExpireLeases { term, leases } => self.expire(*term, leases, out),
             Operation::FinishRestore { id, keys, epoch } => {
-                self.finish_restore(*id, *keys, *epoch, effects)
+                self.finish_restore(*id, *keys, *epoch, out)
             }
-            Operation::Forget { selection } => self.forget(selection, effects),
+            Operation::Forget { selection } => self.forget(selection, out),
             Operation::Forgo { queue, token, generation } => {
-                self.forgo(request, queue, *token, *generation, effects)
+                self.forgo(request, queue, *token, *generation, out)
             }
             Operation::GrantChosenLease { id, lease } => {
-                self.grant_chosen(request, *id, lease, effects)
+                self.grant_chosen(request, *id, lease, out)
             }
-            Operation::GrantLease(lease) => self.grant(command.owner(), lease, effects),
+            Operation::GrantLease(lease) => self.grant(command.owner(), lease, out),
             Operation::Jump { start, has_lost_writes } => self.jump(*start, *has_lost_writes),
             Operation::Lapse { queue, token, generation, .. } => {
-                self.lapse(queue, *token, *generation, effects)
+                self.lapse(queue, *token, *generation, out)
             }
-            Operation::Lead(candidacy) => self.lead(command.owner(), candidacy, effects),
-            Operation::Manage(step) => self.manage(step, effects),
-            Operation::NodeBooted => self.node_booted(request, effects),
-            Operation::Proclaim { name, token, value } => {
-                self.proclaim(name, *token, value, effects)
-            }
+            Operation::Lead(candidacy) => self.lead(command.owner(), candidacy, out),
+            Operation::Manage(step) => self.manage(step, out),
+            Operation::NodeBooted => self.node_booted(request, out),
+            Operation::Proclaim { name, token, value } => self.proclaim(name, *token, value, out),
             Operation::Put { key, value, lease, condition } => {
-                self.put(key, value, *lease, *condition, effects)
+                self.put(key, value, *lease, *condition, out)
             }
             Operation::RaiseFormat { term, format } => self.raise_format(*term, *format),
-            Operation::Release { queue, token, .. } => self.release(queue, *token, effects),
+            Operation::Release { queue, token, .. } => self.release(queue, *token, out),
             Operation::Requeue { queue, lease, mode } => {
-                self.requeue(request, queue, *lease, *mode, effects)
+                self.requeue(request, queue, *lease, *mode, out)
             }
-            Operation::RestoreKeys { id, records } => self.restore_keys(*id, records, effects),
-            Operation::RevokeIdle { leases, by } => self.revoke_idle(leases, *by, effects),
-            Operation::RevokeLeases { leases, by } => self.revoke(request, leases, *by, effects),
+            Operation::RestoreKeys { id, records } => self.restore_keys(*id, records, out),
+            Operation::RevokeIdle { leases, by } => self.revoke_idle(leases, *by, out),
+            Operation::RevokeLeases { leases, by } => self.revoke(request, leases, *by, out),
             Operation::RevokeWithCause { lease, by, cause, has_failed } => {
                 let reason = if *has_failed { EndReason::Failed } else { EndReason::Released };
-                effects.stated_end = Some((reason, cause.clone()));
-                self.revoke(request, &[*lease], Some(*by), effects)
+                out.stated_end = Some((reason, cause.clone()));
+                self.revoke(request, &[*lease], Some(*by), out)
             }
             Operation::Rise { revision } => self.rise(*revision),
-            Operation::StartEpoch { start } => self.start_epoch(*start, effects),
+            Operation::StartEpoch { start } => self.start_epoch(*start, out),
             Operation::TakeOverEntry { queue, token, by } => {
-                let by = TakenOverBy { node: command.owner().node, uid: *by };
-                self.take_over_entry(queue, *token, by, effects)
+                self.take_over_entry(queue, *token, taker(by), out)
             }
             Operation::TakeOverLeases { leases, by, spares_queues } => {
-                let by = TakenOverBy { node: command.owner().node, uid: *by };
-                self.take_over_leases(leases, by, *spares_queues, effects)
+                self.take_over_leases(leases, taker(by), *spares_queues, out)
             }
-            Operation::Txn(txn) => self.txn(txn, effects),
-            Operation::Withdraw { queue, token } => self.withdraw(request, queue, *token, effects),
+            Operation::Txn(txn) => self.txn(txn, out),
+            Operation::Withdraw { queue, token } => self.withdraw(request, queue, *token, out),
         }
+    }
+
+    /// Returns the revision of a restore whose command names none.
+    fn restore_revision(&self) -> Revision {
+        Revision(self.revision.get() + limits::RESTORE_REVISIONS)
     }
 
     fn raise_format(&mut self, term: Term, format: u32) -> Outcome {

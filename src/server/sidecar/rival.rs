@@ -18,7 +18,7 @@ pub struct Rival {
     name: String,
     /// `None` if it has exited since the decision.
     process: Option<Process>,
-    known: StepCaller,
+    known: Box<StepCaller>,
 }
 
 /// Repeats a decision until it needs no further look-up.
@@ -50,7 +50,7 @@ pub fn resolve(objection: Objection, caller: &Caller, known: &mut StepCaller) ->
         Objection::InUseBy(name) => {
             let process =
                 if let Found::Alive(process) = find(&name) { Some(process) } else { None };
-            Err(Rival { name, process, known: known.clone() })
+            Err(Rival { name, process, known: Box::new(known.clone()) })
         }
     }
 }

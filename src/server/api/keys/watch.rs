@@ -42,6 +42,34 @@ const CONFIRM_AGAIN_AFTER: Duration = Duration::from_secs(1);
 const PARAMETERS: [&str; 8] =
     ["key", "prefix", "from", "initial", "consistency", "prev", "require_leader", "epoch"];
 
+/// Waits until this node is current enough for the watch. Returns true if the caller's position may
+/// be from another cluster.
+async fn catch_up(
+    context: &Arc<Context>,
+    watch_request: &WatchRequest,
+    is_local: bool,
+    timeout: Span,
+) -> Result<bool, ApiError> {
+    // This does not wait. It refuses the watch if this node was removed or has no state yet.
+    context.node.barrier(Consistency::Local { min_revision: None }, timeout).await?;
+
+    // This node may lag behind the entry that began the epoch, or behind an agent's former member.
+    let may_go_back = context.agent.is_some() && watch_request.from.is_none();
+    let lacks_epoch = watch_request.epoch > Some(context.node.view().machine.epoch());
+    // A snapshot is a read, so it must contain every write that was completed before.
+    let confirms_snapshots = watch_request.initial && !is_local;
+    if may_go_back || lacks_epoch || (confirms_snapshots && watch_request.resume_after.is_none()) {
+        context.node.barrier(Consistency::Linearizable, timeout).await?;
+    }
+
+    let must_resync = may_be_of_other_cluster(context, watch_request, timeout).await?;
+    let is_dropped = |last| last < context.node.view().machine.watch_floor();
+    if confirms_snapshots && (must_resync || watch_request.resume_after.is_some_and(is_dropped)) {
+        until_confirmed(context, timeout, || true).await?;
+    }
+    Ok(must_resync)
+}
+
 /// `GET /v1/watch`
 pub(crate) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let params = request.params(&PARAMETERS)?;
@@ -58,23 +86,7 @@ pub(crate) async fn watch(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let permit = context.permit(&request.subject, vec![wanted])?;
     let framing = Framing::of(&request.parts.headers);
 
-    // This does not wait. It refuses the watch if this node was removed or has no state yet.
-    context.node.barrier(Consistency::Local { min_revision: None }, timeout).await?;
-
-    // This node may lag behind the entry that began the epoch, or behind an agent's former member.
-    let may_go_back = context.agent.is_some() && watch_request.from.is_none();
-    let lacks_epoch = watch_request.epoch > Some(context.node.view().machine.epoch());
-    // A snapshot is a read, so it must contain every write that was completed before.
-    let confirms_snapshots = watch_request.initial && !is_local;
-    if may_go_back || lacks_epoch || (confirms_snapshots && watch_request.resume_after.is_none()) {
-        context.node.barrier(Consistency::Linearizable, timeout).await?;
-    }
-
-    let must_resync = may_be_of_other_cluster(context, &watch_request, timeout).await?;
-    let is_dropped = |last| last < context.node.view().machine.watch_floor();
-    if confirms_snapshots && (must_resync || watch_request.resume_after.is_some_and(is_dropped)) {
-        until_confirmed(context, timeout, || true).await?;
-    }
+    let must_resync = catch_up(context, &watch_request, is_local, timeout).await?;
     if must_resync {
         (watch_request.resume_after, watch_request.from) = (None, None);
     }
