@@ -247,6 +247,7 @@ fails_over() {
 }
 
 unfenced_container() {
+    local token
     put_file box.service '[Service]' Type=oneshot RemainAfterExit=yes 'ExecStart=touch /run/box' \
         'ExecStop=test ! -e /run/busy' 'ExecStop=rm /run/box'
     begin_box
@@ -254,6 +255,8 @@ unfenced_container() {
     fails_with 'box' ctl move box --wait 2s
     until_so 30 "the stop has failed" listed 'cannot stop on web2: the ExecStop= of box' box
     fails_with 'cannot stop on web2' ctl doctor
+    token=$(ctl elect service/box --list -o json | grep -oP '"token": ?\K[0-9]+' | sort -n | head -n 1)
+    fails_with 'it would run twice' ctl elect service/box --resign "$token" --yes
     inside web2 systemctl kill --signal=KILL --kill-whom=main quorumd-service@box
     until_so 30 "the guard has taken over" prints 'quorumctl has ended' journal web2 -u quorumd-service@box
     inside web3 test ! -e /run/box

@@ -50,6 +50,7 @@ fn every_route_refuses_a_token_that_lacks_the_right() {
             let path = pattern.replace("{*rest}", "other").replace("{rest}", &lease);
             let (query, body, status) = match (&*method, &*path) {
                 (_, "/v1/kv" | "/v1/log" | "/v1/watch") => ("?prefix=o", "", 403),
+                (_, "/v1/takeover") => ("?lock=private&token=1", "", 403),
                 (_, "/v1/diff") => ("?prefix=o&since=1", "", 403),
                 (_, "/v1/txn") => ("", r#"{"then":[{"get":{"key":"other"}}]}"#, 403),
                 (_, "/v1/access/check") => ("", r#"{"right":"admin","uid":0}"#, 403),

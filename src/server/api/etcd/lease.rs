@@ -177,7 +177,11 @@ async fn renewal(call: Call, id: i64) -> Result<Renewal, Fault> {
         Err(fault) => return Err(fault.of_read()),
     };
 
-    if call.context.refuses_keepalive(&call.requester(), lease).await? {
+    let is_refused = || async {
+        let refuses = call.context.refuses_keepalive(&call.requester(), lease).await;
+        refuses.map_err(|error| Fault::from(error).of_read())
+    };
+    if is_refused().await? {
         return Ok(Renewal::Withheld(id));
     }
     let promise = match call.context.node.keepalive(lease, call.timeout).await {
@@ -187,10 +191,16 @@ async fn renewal(call: Call, id: i64) -> Result<Renewal, Fault> {
         promise => promise.map_err(|error| Fault::from(error).of_read())?,
     };
     // The keepalive may have brought this node a newer state of the lease.
-    if call.context.refuses_keepalive(&call.requester(), lease).await? {
+    if is_refused().await? {
         return Ok(Renewal::Withheld(id));
     }
-    Ok(decided(renewed_ttl(&call, lease, promise).await?))
+
+    let ttl = renewed_ttl(&call, lease, promise).await;
+    // A takeover can refuse the extension of a timed lock after its keepalive.
+    if call.context.node.view().machine.lease(lease).is_some_and(Lease::is_taken_over) {
+        return Ok(Renewal::Withheld(id));
+    }
+    Ok(decided(ttl?))
 }
 
 /// Waits until a lease has ended or takes keepalives, and returns its id.

@@ -13,6 +13,7 @@ use super::user_leases::{self, Ending};
 use crate::api::context::Context;
 use crate::api::queues::queue::token;
 use crate::api::rights::permit::{AccessPermit, Requester, use_queue};
+use crate::api::services::leaders;
 use crate::host::RequiredRight;
 use crate::node::Consistency;
 use crate::sidecar::http::body;
@@ -95,11 +96,14 @@ pub(crate) async fn begin(context: &Context, request: ApiRequest) -> ApiResult {
     let operation = match target {
         Target::Entry(ref queue, token) => {
             context.check_entry_takeover(&requester, queue, token).await?;
+            let lease = context.node.view().machine.entry_lease(queue, token).map(|it| it.id);
+            lease.map(|lease| refuse_failed_stop(context, lease)).transpose()?;
             Operation::TakeOverEntry { queue: queue.clone(), token, by }
         }
         Target::Lease(lease) => {
             context.check_revocation(&requester, lease).await?;
             refuse_host_lease(context, lease)?;
+            refuse_failed_stop(context, lease)?;
             Operation::TakeOverLeases { leases: vec![lease], by, spares_queues: false }
         }
         Target::User { uid, includes_locks } => {
@@ -115,6 +119,17 @@ pub(crate) async fn begin(context: &Context, request: ApiRequest) -> ApiResult {
         Outcome::Done { .. } => progress(context, &target, None, timeout).await,
         other => Err(idempotency_conflict(&other)),
     }
+}
+
+/// Refuses a holder that is known not to stop at its deadline.
+fn refuse_failed_stop(context: &Context, lease: LeaseId) -> Result<(), ApiError> {
+    let status = context.node.status();
+    let Some(cause) = leaders::failed_stop(&context.node.view().machine, &status, lease) else {
+        return Ok(());
+    };
+    Err(ApiError::conflict(format!(
+        "{cause}; it would run twice, so nothing was changed: stop it by hand, and then use --now"
+    )))
 }
 
 /// `GET /v1/takeover`

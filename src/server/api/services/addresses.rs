@@ -6,18 +6,17 @@ use http::StatusCode;
 use quorumd_client::messages::{
     AddressClaim, AddressHolder, AddressesAnswer, ServiceId, ServiceKind,
 };
-use quorumd_engine::state::{QueueEntry, QueueKind, QueueName, StateMachine};
+use quorumd_engine::state::StateMachine;
 
-use super::facts::{queue_of, report_of};
-use super::{id_of, rule_records};
+use super::facts::queue_of;
+use super::id_of;
+use super::leaders::{self, Leader};
 use crate::api::context::Context;
 use crate::api::rights::permit::use_queue;
 use crate::node::NodeStatus;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
-
-const ELECTION_PREFIX: &str = "service/";
 
 /// `GET /v1/addresses/service/{name}`
 pub(in crate::api) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
@@ -36,47 +35,30 @@ pub(in crate::api) async fn list(context: &Context, request: ApiRequest) -> ApiR
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
 
     let status = context.node.status();
-    let holders = holders(&context.node.view().machine, &status, &election, &claim);
+    let holders = holders(&context.node.view().machine, &status, &own, &claim);
     Ok(json(StatusCode::OK, &AddressesAnswer { holders }, StoreVersion::of(&context.node.view())))
 }
 
 fn holders(
     machine: &StateMachine,
     status: &NodeStatus,
-    own: &QueueName,
+    own: &ServiceId,
     wanted: &AddressClaim,
 ) -> Vec<AddressHolder> {
-    let holder = |election: QueueName| {
-        let id = ServiceId::parse(str::from_utf8(&election.name).ok()?)?;
-        let leader = machine.holders(&election).into_iter().next()?;
-
-        // Agents run no service files, and must not be able to block an address.
-        if rule_records::agent_of(machine, &leader).is_some() {
-            return None;
-        }
-        let node = status.recorded_name(machine, machine.lease(leader.lease)?.node);
-        let address = claim_of(machine, &id, &leader, node.as_deref())?.conflict(wanted)?;
-        Some(AddressHolder { address: address.to_string(), service: id.name, node })
+    let holder = |leader: Leader| {
+        let address = claim_of(machine, &leader)?.conflict(wanted)?.to_string();
+        Some(AddressHolder { address, service: leader.id.name, node: leader.node })
     };
-
-    let first = QueueName { kind: QueueKind::Election, name: ELECTION_PREFIX.into() };
-    let elections = machine.queues_from(first);
-    let of_services = elections.take_while(|it| it.name.starts_with(ELECTION_PREFIX.as_bytes()));
-    of_services.filter(|election| election != own).filter_map(holder).collect()
+    leaders::all(machine, status).filter(|leader| leader.id != *own).filter_map(holder).collect()
 }
 
-fn claim_of(
-    machine: &StateMachine,
-    id: &ServiceId,
-    leader: &QueueEntry,
-    node: Option<&str>,
-) -> Option<AddressClaim> {
-    if let Some(claim) = AddressClaim::from_value(&leader.value) {
+fn claim_of(machine: &StateMachine, leader: &Leader) -> Option<AddressClaim> {
+    if let Some(claim) = AddressClaim::from_value(&leader.entry.value) {
         return Some(claim);
     }
 
     // A supervisor of 0.7.0 claims nothing, and its entry may be adopted after a maintenance.
-    let file = report_of(machine, node?, id)?.file?;
+    let file = leader.report(machine)?.file?;
     let ips = file.listed_ips()?.split(", ").filter_map(|ip| ip.parse().ok()).collect();
     let segment = file.settings.get("segment").and_then(|it| it.split('"').nth(1));
     Some(AddressClaim { ips, segment: segment.unwrap_or_default().to_owned() })

@@ -278,7 +278,7 @@ fn risk(view: &ServiceView, entry: &Entry, hosts: &Hosts) -> Option<ServiceProbl
 }
 
 /// Returns the obstacle of a stop that no reset ends. It can outlast the lease.
-fn unfenced_failed_stop(report: &ServiceReport) -> Option<&str> {
+pub(super) fn unfenced_failed_stop(report: &ServiceReport) -> Option<&str> {
     let Remark::CannotStop(obstacle) = Remark::read(&report.detail) else { return None };
     report.file.as_ref()?.lacks_fence().then_some(obstacle)
 }
