@@ -149,7 +149,8 @@ fn streams_of_watches() {
             stale: true,
         },
         r#"{"type":"snapshot","revision":4,"epoch":1,"keys":[{"key":"a/b","value":"v",
-          "create_revision":2,"mod_revision":5,"version":3,"lease":"1f"}],"more":true}"#,
+          "create_revision":2,"mod_revision":5,"version":3,"lease":"1f"}],"more":true,
+          "stale":true}"#,
     );
     let put = WatchEvent { kind: WatchEventKind::Put, record: record(b"v"), prev: None };
     let gone = Record {

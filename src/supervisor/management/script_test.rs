@@ -5,7 +5,8 @@ use std::fmt::Write as _;
 
 use quorumd_base::{Boot, LeaseId, ManageStep, NodeId, RequestId, Sequence, Span, Term};
 use quorumd_engine::state::{
-    self, Candidacy, ManageRequest, Operation, Outcome, QueueKind, QueueName, StateMachine,
+    self, Acquire, Bind, Holder, ManageRequest, NewLease, Operation, Outcome, QueueKind, QueueName,
+    StateMachine, WaitPolicy,
 };
 use quorumd_engine::wire::FORMAT;
 use quorumd_testkit::scripts::run_all;
@@ -61,16 +62,15 @@ impl Scene {
     }
 
     fn enter(&mut self, host: &'static str) {
-        self.apply(Operation::Lead(Candidacy {
-            name: NAME.into(),
-            identity: host.to_owned(),
-            ttl: Span::from_secs(10),
-            pid: None,
-            uid: 0,
-            info: host.to_owned(),
+        let (ttl, info) = (Span::from_secs(10), host.to_owned());
+        let lease = NewLease { ttl, bind: Bind::None, pid: None, uid: 0, info, process: None };
+        self.apply(Operation::Acquire(Acquire {
+            queue: QueueName { kind: QueueKind::Election, name: NAME.into() },
+            holder: Holder::New(lease),
+            slots: 1,
+            mode: state::Mode::Exclusive,
             value: host.into(),
-            owner: None,
-            bounds: None,
+            wait_policy: WaitPolicy::Wait,
         }));
     }
 

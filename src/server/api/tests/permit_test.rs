@@ -34,6 +34,7 @@ fn target(pattern: &str) -> String {
     let path = pattern.replace("{*rest}", "a").replace("{rest}", "1f");
     match pattern {
         "/v1/kv" | "/v1/log" | "/v1/watch" => path + "?prefix=a",
+        "/v1/takeover" => path + "?lock=a&token=5",
         "/v1/diff" => path + "?prefix=a&since=1",
         "/v1/addresses/{*rest}" => pattern.replace("{*rest}", "service/a?ips=10.0.0.1"),
         "/v1/management/{*rest}" => pattern.replace("{*rest}", "service/a?step=block"),

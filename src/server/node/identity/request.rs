@@ -67,8 +67,8 @@ impl fmt::Display for BootstrapRefusal {
             ),
             Self::NoVoter => write!(
                 f,
-                "this node's configuration does not list it as a voter: run the command on a listed \
-                 voter, or on the host that ran `quorumd init`"
+                "this node's configuration does not list it as a voter: run the command on a \
+                 listed voter, or on the host that ran `quorumd init`"
             ),
             Self::Restoring(voter) => write!(
                 f,
