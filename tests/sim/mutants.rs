@@ -100,7 +100,6 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::CandidateDropsLateVote, Lean::Slow),
     (Mutation::CatchUpLosesLog, Lean::Snapshots),
     (Mutation::CommitLostAtStop, Lean::Lives),
-    (Mutation::CompactionDropsLiveValue, Lean::Restarts),
     (Mutation::CrossingPreVotesTie, Lean::Slow),
     (Mutation::DaemonEndsReportedLease, Lean::Leases),
     (Mutation::ElectionForgetsAges, Lean::Damage),

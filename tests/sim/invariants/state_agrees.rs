@@ -34,6 +34,13 @@ fn present(machine: &StateMachine) -> BTreeMap<Bytes, Record> {
     records.map(|record| (record.key.clone(), record)).collect()
 }
 
+/// Returns the keys at the revision that a command compacts, if that revision can be read.
+fn at_compaction(machine: &StateMachine, command: &Command) -> Option<Vec<Record>> {
+    let Operation::Compact { revision } = command.operation else { return None };
+    let all = Selection::Prefix(Bytes::new());
+    Some(machine.records(&all, None, revision).ok()?.collect())
+}
+
 impl StateAgrees {
     /// Begins with the state of a new cluster.
     pub fn founded(machine: StateMachine) -> Self {
@@ -49,7 +56,14 @@ impl StateAgrees {
                 let (wall, command) = decode_stamped(bytes).expect("a leader can decode it");
                 let finishes = matches!(command.operation, Operation::FinishRestore { .. });
                 let before = if finishes { present(&self.machine) } else { BTreeMap::new() };
+                let readable = at_compaction(&self.machine, &command);
                 let done = self.machine.apply(entry.index, entry.term, wall, &command);
+                crate::ensure!(
+                    at_compaction(&self.machine, &command) == readable,
+                    "state_agrees",
+                    "the compaction at {} has changed the keys at its own revision",
+                    entry.index
+                );
                 if finishes && done.compacted.is_some() {
                     self.restored(&before);
                 }
