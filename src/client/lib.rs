@@ -14,6 +14,7 @@
 //! - A [`TimedLock`] takes one request, and ends by itself if its holder hangs.
 //! - A [`Candidate`] leads one [`Step`] at a time, and operators can move or pause it as a service.
 //!   For long work, a [`Leadership`] renews the steps in the background.
+//! - A [`Registration`] keeps a key for as long as this process runs.
 //!
 //! All futures need a tokio runtime and may be dropped at any time. A write may then have been
 //! applied. Dropping a [`Hold`] releases it, and dropping an [`Acquiring`] leaves the queue.
@@ -47,6 +48,7 @@ mod node;
 mod own_lease;
 mod pages;
 mod queue_views;
+mod registration;
 mod retry;
 mod services;
 mod stream;
@@ -102,6 +104,7 @@ pub use leadership::Leadership;
 pub use lease::RevokeScope;
 pub use lease::{ElectionWatch, LeaseEvents, WithValidity};
 pub use node::MembersChange;
+pub use registration::Registration;
 pub use stream::Messages;
 #[doc(hidden)]
 pub use takeover::TakeoverTarget;

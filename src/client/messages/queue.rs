@@ -44,7 +44,7 @@ pub struct GrantLeaseRequest {
 }
 
 /// The response to `POST /v1/leases` with `bind` `none` or `process`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct LeaseAnswer {
     /// The id of the new lease.
@@ -58,10 +58,16 @@ pub struct LeaseAnswer {
     pub bind: Bind,
     /// The store's revision after the lease was granted.
     pub revision: u64,
+    /// True if the exit of the process `pid` ends the lease. Missing without that query parameter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watches_pid: Option<bool>,
+    /// Why `pid` was ignored, for people. The lease then lasts its time to live.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pid_ignored: Option<String>,
 }
 
 /// The response to `POST /v1/leases/{id}/keepalive`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct KeepaliveAnswer {
     /// The id of the lease that was renewed.
@@ -71,6 +77,12 @@ pub struct KeepaliveAnswer {
     /// Time in milliseconds, from this response on, during which nobody else can acquire what the
     /// lease protects.
     pub valid_for_ms: u64,
+    /// True if the exit of the process `pid` ends the lease. Missing without that query parameter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub watches_pid: Option<bool>,
+    /// Why `pid` was ignored, for people. The lease then lasts its time to live.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pid_ignored: Option<String>,
 }
 
 /// The response to `DELETE /v1/leases/{id}`.

@@ -2,12 +2,14 @@
 //!
 //! `http/` reads requests and writes responses. `candidate.rs` identifies the caller of a step,
 //! `workers.rs` watches the processes that `pid` names, `rival.rs` keeps other processes from their
-//! steps, and `inherited.rs` ends the grants from before a restart. Start at `protocol.rs`, which
-//! has what agents and members say to each other.
+//! steps, and `inherited.rs` ends the grants from before a restart. `watched_leases.rs` watches the
+//! processes of leases. Start at `protocol.rs`, which has what agents and members say to each
+//! other.
 
 pub(crate) mod candidate;
 pub(crate) mod http;
 pub(crate) mod inherited;
 pub(crate) mod protocol;
 pub(crate) mod rival;
+pub(crate) mod watched_leases;
 pub(crate) mod workers;

@@ -15,6 +15,8 @@ use serde::{Deserialize, Serialize};
 pub const SESSION_PATH: &str = "/agent/session";
 /// `DELETE` with a lock's name below this path ends the grants that had the same [`GRANT_HEADER`].
 pub const GRANTS_PATH: &str = "/agent/grants";
+/// `DELETE` with a lease's id below this path reports that the process in its `pid` has exited.
+pub const EXITS_PATH: &str = "/agent/exits";
 /// An agent requests this every [`ALIVE_EVERY`] while one of its callers waits for a timed lock.
 pub const ALIVE_PATH: &str = "/agent/alive";
 /// The time between two signs of life from an agent.
@@ -49,6 +51,9 @@ pub const SURVEY_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-sur
 pub const GONE_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-gone");
 /// The caller's process in the agent's PID namespace, in a request that may create a lease.
 pub const PID_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-pid");
+/// [`PidFields`], in place of `pid` in the grant or keepalive of a lease. The agent watches the
+/// process only if the member's response has `watches_pid` set.
+pub const LEASE_PID_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-lease-pid");
 /// A [`StepOrder`] in a request to `/v1/lead`, and a [`StepNote`] in its response.
 pub const STEP_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-step");
 
@@ -102,6 +107,20 @@ pub struct StepNote {
     pub has_not_led: bool,
     /// For `GET`: the identity of the leader, which may be behind another agent of the same name.
     pub leader: Option<String>,
+}
+
+/// What the response about a lease says of its `pid`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PidFields {
+    pub watches_pid: Option<bool>,
+    pub pid_ignored: Option<String>,
+}
+
+impl PidFields {
+    pub fn ignored(reason: &str) -> Self {
+        Self { watches_pid: Some(false), pid_ignored: Some(reason.to_owned()) }
+    }
 }
 
 /// The lease of a candidate.

@@ -249,7 +249,8 @@ class CoordinationRequests:
     ) -> AsyncRegistration:
         """Sets a key that ends with this process, and sets it again whenever it is missing.
 
-        The key is deleted `ttl` after this host fails. A value that another writes is left alone.
+        The key is deleted `ttl` after this process is paused or its host fails. A value that
+        another process writes is left alone.
         """
         return await AsyncRegistration(self._daemon, key, value, seconds(ttl), info)._open()
 

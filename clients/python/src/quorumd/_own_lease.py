@@ -7,6 +7,7 @@ import functools
 import logging
 import os
 import weakref
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from ._call import Call, Daemon, random_key
@@ -25,6 +26,8 @@ _log = logging.getLogger("quorumd")
 LEAVE_WITHIN = 3.0
 # A daemon that is away for longer than this and the time to live has not kept the lease.
 _AWAY_MAX = 10 * 60.0
+
+_Send = Callable[[str | None], Awaitable[KeepaliveAnswer]]
 
 # The garbage collector calls back only through a weak reference that is not garbage itself.
 _owners: dict[OwnLease, weakref.ref[object]] = {}
@@ -74,12 +77,19 @@ class OwnLease:
             bound_leases().add(self.daemon.pool.path, self.id)
 
     async def _request(self, info: str | None, retry_for: float) -> str:
-        call = self.daemon.call("POST", "/v1/leases").write(random_key(), retry_for=retry_for)
-        call.json(
-            ttl=duration_text(self.ttl), bind="process" if self.is_bound else "none", info=info
-        )
-        self._grant = None if self.outlives_process else call
-        return (await call.with_validity(LeaseAnswer)).lease
+        async def send(pid: str | None) -> LeaseAnswer:
+            call = self.daemon.call("POST", "/v1/leases", pid=pid)
+            call.write(random_key(), retry_for=retry_for).json(
+                ttl=duration_text(self.ttl), bind="process" if self.is_bound else "none", info=info
+            )
+            self._grant = None if self.outlives_process else call
+            return await call.with_validity(LeaseAnswer)
+
+        return (await self._with_pid(send)).lease
+
+    async def _with_pid(self, send: _Send) -> KeepaliveAnswer:
+        """Sends a grant or a keepalive, with the `pid` that this kind of lease names."""
+        return await send(None)
 
     async def _renew(self) -> None:
         """Renews the lease until it ends, or the follower of a `Hold` takes over."""
@@ -122,8 +132,12 @@ class OwnLease:
         """Returns until when the lease is valid. Renews it if the daemon does not."""
         if self.is_bound:
             return await self.read_validity(deadline)
-        call = self._call("POST", "/keepalive")
-        return (await call.with_validity(KeepaliveAnswer, deadline)).valid_until
+
+        async def send(pid: str | None) -> KeepaliveAnswer:
+            call = self._call("POST", "/keepalive", pid)
+            return await call.with_validity(KeepaliveAnswer, deadline)
+
+        return (await self._with_pid(send)).valid_until
 
     async def read_validity(self, deadline: float) -> float:
         """Returns until when the lease is valid. Needs no leader."""
@@ -179,8 +193,25 @@ class OwnLease:
         bound_leases().discard(self.daemon.pool.path, self.id)
         self.has_ended = True
 
-    def _call(self, method: str, rest: str = "") -> Call:
-        return self.daemon.call(method, f"/v1/leases/{self.id}{rest}")
+    def _call(self, method: str, rest: str = "", pid: str | None = None) -> Call:
+        return self.daemon.call(method, f"/v1/leases/{self.id}{rest}", pid=pid)
+
+
+class WatchedLease(OwnLease):
+    """A thread renews it, so it expires if this process is paused. An exit ends it at once."""
+
+    def __init__(self, daemon: Daemon, ttl: float) -> None:
+        super().__init__(daemon, ttl, is_bound=False)
+        self.outlives_process = False
+
+    async def _with_pid(self, send: _Send) -> KeepaliveAnswer:
+        try:
+            return await send("self")
+        except Error as error:
+            if error.code != "invalid_request":
+                raise
+        # A sidecar of 0.7.0 refuses `pid`. The lease then lasts for its TTL after an exit.
+        return await send(None)
 
 
 def revoke_after_exec() -> None:

@@ -1,4 +1,4 @@
-"""A key that exists while this process runs, and comes back after an outage."""
+"""A key that exists while this process runs, and comes back after an outage or a pause."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from ._call import Daemon, pauses
 from ._codec import Data, to_bytes, to_text
 from ._errors import Error, LeaseNotFound, PreconditionFailed
 from ._guard import AsyncOwner
-from ._own_lease import LEAVE_WITHIN, OwnLease
+from ._own_lease import LEAVE_WITHIN, WatchedLease
 from ._wait import NEVER, in_thread, now, sleep_until, unless_returned
 from ._watch import KeyWatch, Mirroring
 
@@ -32,7 +32,7 @@ class AsyncRegistration(AsyncOwner):
         self._daemon = daemon
         self._value = to_bytes(value)
         self._info = info
-        self._lease = OwnLease(daemon, ttl, is_bound=True)
+        self._lease = WatchedLease(daemon, ttl)
         self._mirror: Mirroring | None = None
         self._is_closed = False
 
@@ -103,7 +103,7 @@ class AsyncRegistration(AsyncOwner):
                 with contextlib.suppress(LeaseNotFound):
                     return await self._put(_IF_ABSENT)
             self._lease.abandon()
-            lease = self._lease = OwnLease(self._daemon, self._lease.ttl, is_bound=True)
+            lease = self._lease = WatchedLease(self._daemon, self._lease.ttl)
             try:
                 if not self._is_closed:
                     await lease.grant(self._info, retry_for=0)

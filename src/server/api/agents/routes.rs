@@ -9,6 +9,7 @@ use super::{names, session};
 use crate::api::context::Context;
 use crate::api::elections;
 use crate::api::health::status::starting_view;
+use crate::api::leases::exits;
 use crate::api::queues::agent_grants;
 use crate::api::rights::old_format;
 use crate::api::routes::route::{self, Route, Usage};
@@ -18,7 +19,7 @@ use crate::node::Starting;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
-use crate::sidecar::protocol::GRANTS_PATH;
+use crate::sidecar::protocol::{EXITS_PATH, GRANTS_PATH};
 
 /// Besides `max_bytes`, a rule's queue entries may take so many bytes for each of `max_leases`.
 const QUEUE_BYTES_PER_LEASE: u64 = 4_096;
@@ -35,6 +36,8 @@ pub(super) enum Offer {
     /// A renewal, a release or a report.
     Hold,
     EndGrant,
+    /// The process of a lease has exited.
+    ReportExit,
     Status,
 }
 
@@ -42,10 +45,12 @@ impl Offer {
     /// Finds the offer for a request, and sets its `rest`.
     pub(super) fn of(context: &Context, request: &mut ApiRequest) -> Result<Self, ApiError> {
         let (method, path) = (&request.parts.method, request.parts.uri.path());
-        let grant = path.strip_prefix(GRANTS_PATH).and_then(|rest| rest.strip_prefix('/'));
-        if let (&Method::DELETE, Some(name)) = (method, grant) {
-            request.rest = name.to_owned();
-            return Ok(Self::EndGrant);
+        for (prefix, offer) in [(GRANTS_PATH, Self::EndGrant), (EXITS_PATH, Self::ReportExit)] {
+            let rest = path.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('/'));
+            if let (&Method::DELETE, Some(name)) = (method, rest) {
+                request.rest = name.to_owned();
+                return Ok(offer);
+            }
         }
         let (route, rest) = route::find(method, path)?;
         request.rest = rest.to_owned();
@@ -66,7 +71,7 @@ impl Offer {
 
     pub(super) fn class(self) -> Class {
         match self {
-            Self::Hold | Self::EndGrant => Class::Holder,
+            Self::Hold | Self::EndGrant | Self::ReportExit => Class::Holder,
             Self::Poll => Class::Poll,
             Self::Read | Self::Write | Self::Enter | Self::Status => Class::Ordinary,
         }
@@ -112,6 +117,7 @@ impl Offer {
         old_format::check(&context.node).await?;
         match self {
             Self::EndGrant => return agent_grants::end(context, request).await,
+            Self::ReportExit => return exits::report(context, request).await,
             Self::Status => return status(context, &request),
             Self::Write | Self::Enter if context.may(&request.subject, RequiredRight::Lease) => {
                 names::record(context).await?;

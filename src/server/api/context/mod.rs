@@ -37,6 +37,7 @@ use crate::sidecar::http::params::Freshness;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::{StoreVersion, json};
 use crate::sidecar::http::stream::Body;
+use crate::sidecar::watched_leases::WatchedLeases;
 use crate::sidecar::workers::Workers;
 use scans::Scans;
 use services::Services;
@@ -62,6 +63,7 @@ pub struct Context {
     pub stop: watch::Receiver<bool>,
     pub grants: Arc<Grants>,
     pub workers: Arc<Workers>,
+    pub watched_leases: WatchedLeases,
     /// The services that may have to leave this host while it is behind.
     pub handovers: Arc<Handovers>,
     pub new_records: Arc<NewRecords>,
@@ -115,6 +117,7 @@ impl Context {
             stop,
             workers: Arc::new(Workers::new(grants.clone())),
             grants,
+            watched_leases: WatchedLeases::default(),
             handovers: Arc::default(),
             new_records: Arc::default(),
             poll_cache: Arc::default(),

@@ -14,6 +14,7 @@ use quorumd_engine::replica::{Promise, PromiseState, RequestEnd, RequestError};
 use quorumd_engine::state::{Bind, Lease, Operation, Outcome};
 use tokio::time::Instant;
 
+use super::exits::PidRequest;
 use crate::api::context::Context;
 use crate::api::locks::timed::extend_renewed;
 use crate::api::queues::changes::Changes;
@@ -29,19 +30,27 @@ use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json, stamp};
 use crate::sidecar::http::stream::{Body, Framing, MessageSender};
 use crate::sidecar::http::{body, params};
+use crate::sidecar::protocol::PidFields;
 use crate::sidecar::workers::NamedPid;
 
 /// `POST /v1/leases`
 pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
-    let timeout = request.params(&[])?.timeout()?;
+    let query = request.params(&["pid"])?;
+    let timeout = query.timeout()?;
     let idempotency = request.idempotency()?;
     let framing = Framing::of(&request.parts.headers);
     let permit = context.permit(&request.subject, vec![RequiredRight::Lease])?;
 
-    let pid = listed_pid(context, &request, &NamedPid::Absent);
+    let named = PidRequest::of(context, &request, &query)?;
+    let pid = named.pid().or(listed_pid(context, &request, &NamedPid::Absent));
     let payload: GrantLeaseRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
     let bind = bind(context, payload.bind.unwrap_or(BindView::None), payload.pid)?;
+    if bind != Bind::None && named.is_given() {
+        return Err(ApiError::invalid(
+            "the query parameter \"pid\" is for a lease that you renew: leave out \"bind\"",
+        ));
+    }
     let target = target(&request.caller, bind, payload.pid)?;
     let ttl = payload.ttl.map(params::span);
     let mut lease = new_lease(&request.caller, ttl, bind, payload.info, target.as_deref())?;
@@ -57,12 +66,15 @@ pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     if bind == Bind::None {
         let outcome = context.submit(&requester, None, operation).await?;
         let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
+        let PidFields { watches_pid, pid_ignored } = named.watch(context, lease);
         let body = LeaseAnswer {
             lease: HexId(lease.get()),
             ttl_ms: ttl.as_millis(),
             valid_for_ms: valid_for(context.node.promise(lease)),
             bind: BindView::None,
             revision: revision.get(),
+            watches_pid,
+            pid_ignored,
         };
         return Ok(json(StatusCode::CREATED, &body, context.stamp(revision)));
     }
@@ -77,6 +89,8 @@ pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
             valid_for_ms: valid_for(context.node.promise(lease)),
             bind: BindView::Process,
             revision: revision.get(),
+            watches_pid: None,
+            pid_ignored: None,
         };
         return Ok(json(StatusCode::CREATED, &body, context.stamp(revision)));
     }
@@ -116,8 +130,10 @@ fn granted(outcome: Outcome) -> Result<(LeaseId, Revision), ApiError> {
 /// `POST /v1/leases/{id}/keepalive`
 pub(crate) async fn keepalive(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let lease = request.lease()?;
-    let timeout = request.params(&[])?.timeout()?;
+    let params = request.params(&["pid"])?;
+    let timeout = params.timeout()?;
     let permit = context.permit(&request.subject, vec![RequiredRight::Lease])?;
+    let named = PidRequest::of(context, &request, &params)?;
     let text = body::read(request.body, context.options.request_bytes_max, "the request").await?;
     if !text.is_empty() && text.as_ref() != b"{}" {
         return Err(ApiError::invalid("a keepalive has no body"));
@@ -141,10 +157,13 @@ pub(crate) async fn keepalive(context: &Arc<Context>, request: ApiRequest) -> Ap
     let extended = extend_renewed(context, lease, permit, requester.since(started).timeout).await?;
     let promise = context.node.promise_for_holder(lease).unwrap_or(promise);
     let ttl = context.node.view().machine.lease(lease).map(|lease| lease.ttl);
+    let PidFields { watches_pid, pid_ignored } = named.watch(context, lease);
     let response = KeepaliveAnswer {
         lease: HexId(lease.get()),
         ttl_ms: ttl.ok_or_else(ApiError::lease_not_found)?.as_millis(),
         valid_for_ms: extended.unwrap_or(promise.valid_for).as_millis(),
+        watches_pid,
+        pid_ignored,
     };
     let store_version = StoreVersion::of(&context.node.view());
     Ok(json(StatusCode::OK, &response, store_version))
@@ -191,6 +210,7 @@ pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
     match context.accepted_outcome(outcome)? {
         Outcome::Revoked { revoked: 0, .. } => Err(ApiError::lease_not_found()),
         Outcome::Revoked { revision, .. } => {
+            context.watched_leases.forget(lease);
             let response = RevokeAnswer { lease: HexId(lease.get()), revision: revision.get() };
             Ok(json(StatusCode::OK, &response, context.stamp(revision)))
         }

@@ -2,6 +2,7 @@
 //!
 //! Start at `lease.rs`.
 
+pub(super) mod exits;
 pub(super) mod lease;
 pub(super) mod lease_list;
 pub(super) mod takeover;

@@ -215,6 +215,8 @@ class KeepaliveAnswer:
     ttl_ms: int
     valid_for_ms: int
     valid_until: float
+    watches_pid: bool | None = None
+    pid_ignored: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,0 +1,131 @@
+//! A key that exists while this process runs, and comes back after an outage or a pause.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Method;
+use quorumd_base::timing::confirmation_interval;
+use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::call::{Call, Client, WriteOptions};
+use super::error::Error;
+use super::kv::{PutCondition, PutOptions};
+use super::messages::{Code, DurationText, GrantLeaseRequest, HexId, KeepaliveAnswer, LeaseAnswer};
+
+/// A key that a task renews, and writes again whenever it is missing. Dropping this deletes the key
+/// in the background.
+#[derive(Debug)]
+#[must_use = "the key is deleted when this is dropped"]
+pub struct Registration {
+    /// The task deletes the key when this is dropped.
+    open: oneshot::Sender<Infallible>,
+    task: JoinHandle<Result<(), Error>>,
+}
+
+/// The state of the task.
+struct RegisteredKey {
+    client: Client,
+    key: Bytes,
+    value: Bytes,
+    ttl: Duration,
+    lease: Option<HexId>,
+}
+
+impl Client {
+    /// Sets a key that is deleted when this process exits, or `ttl` after the process was paused or
+    /// its host has failed. A value that another program writes is left alone.
+    pub async fn register(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Result<Registration, Error> {
+        let (key, value) = (Bytes::copy_from_slice(key.as_ref()), value.into());
+        let mut registered = RegisteredKey { client: self.clone(), key, value, ttl, lease: None };
+        let (open, closed) = oneshot::channel();
+        let (report, first_write) = oneshot::channel();
+
+        // The task also cleans up if the caller drops this future.
+        let task = tokio::spawn(async move {
+            tokio::select! {
+                biased;
+                _ = closed => {}
+                () = registered.maintain(report) => {}
+            }
+            registered.revoke().await
+        });
+        first_write.await.map_err(|error| Error::Broken { detail: error.to_string() })??;
+        Ok(Registration { open, task })
+    }
+}
+
+impl Registration {
+    /// Deletes the key unless it was overwritten. After an error, the key expires by itself.
+    pub async fn close(self) -> Result<(), Error> {
+        drop(self.open);
+        self.task.await.map_err(|error| Error::Broken { detail: error.to_string() })?
+    }
+}
+
+impl RegisteredKey {
+    /// Returns only if the first write fails.
+    async fn maintain(&mut self, report: oneshot::Sender<Result<(), Error>>) {
+        let written = self.write(PutCondition::Always).await;
+        let is_written = written.is_ok();
+        let _ = report.send(written);
+        if !is_written {
+            return;
+        }
+        loop {
+            sleep(confirmation_interval(self.ttl)).await;
+            // The next round repeats whatever has failed.
+            let _ = self.refresh().await;
+        }
+    }
+
+    async fn refresh(&mut self) -> Result<(), Error> {
+        if let Some(lease) = self.lease {
+            let keepalive = Call::new(Method::POST, &format!("/v1/leases/{lease}/keepalive"));
+            match self.send_with_pid::<KeepaliveAnswer>(keepalive).await {
+                Err(error) if error.code() == Some(Code::LeaseNotFound) => self.lease = None,
+                renewed => _ = renewed?,
+            }
+        }
+        if self.client.get(&self.key).await?.is_none() {
+            self.write(PutCondition::Absent).await?;
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, condition: PutCondition) -> Result<(), Error> {
+        if self.lease.is_none() {
+            let request =
+                GrantLeaseRequest { ttl: Some(DurationText(self.ttl)), ..Default::default() };
+            let grant = Call::new(Method::POST, "/v1/leases").json(&request)?;
+            self.lease = Some(self.send_with_pid::<LeaseAnswer>(grant).await?.lease);
+        }
+        let options = PutOptions { condition, lease: self.lease, ..PutOptions::default() };
+        self.client.put_with(&self.key, self.value.clone(), &options).await.map(drop)
+    }
+
+    /// A sidecar of 0.7.0 refuses `pid`. The key then lasts for its TTL after an exit.
+    async fn send_with_pid<T: DeserializeOwned>(&self, call: Call) -> Result<T, Error> {
+        match self.client.json(&call.clone().query("pid", "self")).await {
+            Err(error) if error.code() == Some(Code::InvalidRequest) => {}
+            response => return response,
+        }
+        self.client.json(&call).await
+    }
+
+    async fn revoke(&self) -> Result<(), Error> {
+        let Some(lease) = self.lease else { return Ok(()) };
+        match self.client.revoke_lease(lease, &WriteOptions::default()).await {
+            Err(error) if error.code() != Some(Code::LeaseNotFound) => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
