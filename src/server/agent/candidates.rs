@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::candidate_file::CandidateFile;
 use super::file_writer::FileWriter;
 use super::forward::Call;
+use super::losses::Leadership;
 use super::step_files::{Found, Names};
 use super::uplink::Uplink;
 use crate::node::Clock;
@@ -46,6 +47,7 @@ pub(super) struct Entry {
     pub(super) names: Names,
     pub(super) candidate: AgentCandidate,
     pub(super) file: CandidateFile,
+    pub(super) leadership: Leadership,
     /// Wakes the task that lets it leave.
     pub(super) changed: Arc<Notify>,
     /// Why the agent has let it leave, for the requests that were open then.
@@ -253,6 +255,7 @@ impl Candidates {
         }
         let now = Clock.instant();
         entry.candidate.give_up(departure, now);
+        entry.leadership.leaves(&self.uplink, now);
         entry.progress = watch::Sender::default();
 
         let marked = self.files.mark_as_left(&entry.names);
@@ -323,8 +326,8 @@ impl Candidates {
     fn new_entry(self: &Arc<Self>, names: Names, candidate: AgentCandidate) -> Entry {
         let changed = Arc::new(Notify::new());
         tokio::spawn(self.clone().attend(names.clone(), changed.clone()));
-        let (file, departure, progress) = Default::default();
-        Entry { names, candidate, file, changed, departure, progress }
+        let (file, leadership, departure, progress) = Default::default();
+        Entry { names, candidate, file, leadership, changed, departure, progress }
     }
 
     /// Runs as long as a candidate has this identity.

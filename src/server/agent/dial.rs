@@ -14,6 +14,7 @@ use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorumd_client::messages::Problem;
 use quorumd_support::os::random_u64;
+use rustls::{CertificateError, Error as TlsError};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
@@ -44,7 +45,7 @@ pub(super) enum Fault {
     Closed,
     #[error("{0}")]
     Connect(#[from] io::Error),
-    #[error("no member of the token's cluster and CA has responded: {0}")]
+    #[error("{}", explain_handshake(.0))]
     Handshake(io::Error),
     #[error("its message is invalid")]
     Malformed,
@@ -62,6 +63,27 @@ pub(super) enum Fault {
     Unready,
     #[error("its name has no address")]
     Unresolved,
+}
+
+/// Only a certificate can show that the token is for another cluster or CA.
+fn explain_handshake(error: &io::Error) -> String {
+    match error.get_ref().and_then(|cause| cause.downcast_ref::<TlsError>()) {
+        None => "no member has responded before the connection was closed: behind a load \
+                 balancer or proxy, check that a member is running"
+            .to_owned(),
+        Some(TlsError::InvalidCertificate(
+            CertificateError::Expired
+            | CertificateError::ExpiredContext { .. }
+            | CertificateError::NotValidYet
+            | CertificateError::NotValidYetContext { .. },
+        )) => format!("its certificate is not valid now, so compare the clocks: {error}"),
+        Some(TlsError::InvalidCertificate(_)) => {
+            format!("no member of the token's cluster and CA has responded: {error}")
+        }
+        Some(_) => {
+            format!("the TLS handshake has failed, so check that this is `agents.listen`: {error}")
+        }
+    }
 }
 
 impl From<hyper::Error> for Fault {

@@ -2,7 +2,7 @@
 //!
 //! Steps and timed locks have their own tables. Leases that callers renew themselves are noted
 //! here, from the responses that pass by. These notes decide only when the agent exits, how
-//! urgently it dials, and which revocations it takes over.
+//! urgently it dials, which revocations it takes over, and which losses it logs.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Mutex;
@@ -15,6 +15,8 @@ use tokio::sync::{RwLock, watch};
 use tokio::time::{Instant, sleep};
 
 use super::forward::Reply;
+use super::losses;
+use super::uplink::Uplink;
 use crate::sidecar::http::problem::ApiError;
 
 /// How often a lingering agent looks whether it is still needed.
@@ -121,11 +123,17 @@ impl Linger {
         true
     }
 
-    /// Notes that a lease has ended.
-    pub(super) fn note_end(&self, lease: LeaseId) {
-        if let Some(deadline) = lock(&self.leases).get_mut(&lease) {
-            *deadline = (Instant::now() + WITHDRAWAL_TIME).min(*deadline);
+    /// Notes that a lease has ended, which is a loss if its deadline has passed.
+    pub(super) fn note_end(&self, lease: LeaseId, uplink: &Uplink) {
+        let now = Instant::now();
+        let mut leases = lock(&self.leases);
+        let Some(deadline) = leases.get_mut(&lease) else { return };
+        if *deadline > now {
+            *deadline = (now + WITHDRAWAL_TIME).min(*deadline);
+            return;
         }
+        leases.remove(&lease);
+        losses::lease_has_run_out(uplink, lease);
     }
 
     /// Returns true if the agent must deliver the revocation of a lease: a caller was known to have

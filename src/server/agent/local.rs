@@ -292,6 +292,11 @@ impl Agent {
 
         let intent = self.intent(caller, &call);
         let reply = self.grants.linger.admit(intent, pin!(self.relay(caller, call))).await?;
+        if matches!(intent, Intent::AcquireTimed | Intent::AcquireLeased)
+            && reply.status().is_success()
+        {
+            self.uplink.note_holder();
+        }
         if intent == Intent::AcquireLeased {
             match reply.body() {
                 Either::Left(Body::Full(json)) => _ = self.grants.linger.note_lease(json),
@@ -355,7 +360,7 @@ impl Agent {
         let (reply, _) = self.uplink.forward(call).await?;
         match (reply.status(), reply.body()) {
             (StatusCode::OK, Either::Left(Body::Full(json))) => _ = linger.note_lease(json),
-            (StatusCode::NOT_FOUND, _) => linger.note_end(lease),
+            (StatusCode::NOT_FOUND, _) => linger.note_end(lease, &self.uplink),
             _ => {}
         }
         Ok(reply)
@@ -373,14 +378,14 @@ impl Agent {
             let grants = self.grants.clone();
             self.uplink.owe(async move {
                 if delivery.await.is_some_and(has_ended) {
-                    grants.linger.note_end(lease);
+                    grants.linger.note_end(lease, &grants.candidates.uplink);
                 }
                 grants.linger.end_delivery(lease);
             });
         };
         let reply = self.uplink.forward_release(call, take_over).await?;
         if has_ended(reply.status()) {
-            self.grants.linger.note_end(lease);
+            self.grants.linger.note_end(lease, &self.uplink);
         }
         Ok(reply)
     }

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Grants;
 use super::forward::{Call, IDEMPOTENCY_KEY, Reply, granted, replace_json};
+use super::losses;
 use super::uplink::Uplink;
 use crate::host::Caller;
 use crate::node::Clock;
@@ -144,6 +145,9 @@ pub(super) async fn respond(
     } else {
         request.acquire(&call).await?
     };
+    if let Some(token) = token.filter(|_| reply.status() == StatusCode::NOT_FOUND) {
+        losses::lock_has_ended(&locks.uplink, name, token.get());
+    }
     let Verdict::Granted { mut answer, .. } = verdict else { return Ok(reply) };
     let until = Span::from_millis(answer.until_ms);
     if Clock.moment().since(request.arrived) >= until {

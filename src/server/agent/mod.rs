@@ -15,15 +15,18 @@
 //! | `token_file.rs` | reads the token again |
 //! | `forward.rs` | sends one request, and again after a failover if that is harmless |
 //! | `uplink.rs`, `search.rs`, `dial.rs`, `names.rs` | keeps a connection to a ready member |
+//! | `interruption.rs`, `losses.rs` | logs the times without a member, and what callers lose |
 
 mod candidate_file;
 mod candidates;
 mod dial;
 mod file_writer;
 mod forward;
+mod interruption;
 mod linger;
 mod local;
 mod locks;
+mod losses;
 mod names;
 mod nearest;
 mod owed;

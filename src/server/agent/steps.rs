@@ -36,6 +36,8 @@ const HAS_LEFT: &str = "the candidate has left the queue meanwhile";
 struct Campaign<'a> {
     grants: &'a Grants,
     caller: &'a Caller,
+    /// The election, as it is in a path.
+    name: &'a str,
     local: &'a str,
     pid: NamedPid,
     step: Step,
@@ -97,7 +99,7 @@ pub(super) async fn respond(
     let pid = workers.named_by(caller, &params)?;
     call.name_process(pid.or_caller(caller));
     let wait = params.duration("wait")?.unwrap_or_default();
-    Campaign { grants, caller, local, pid, step, patience, wait }.serve(call).await
+    Campaign { grants, caller, name, local, pid, step, patience, wait }.serve(call).await
 }
 
 impl Campaign<'_> {
@@ -180,11 +182,19 @@ impl Campaign<'_> {
         status: StatusCode,
         note: &StepNote,
     ) -> Result<(), Objection> {
-        let record = |Entry { candidate, .. }: &mut Entry| {
+        let uplink = &self.grants.candidates.uplink;
+        let record = |Entry { candidate, leadership, .. }: &mut Entry| {
             if status == StatusCode::CONFLICT {
                 candidate.refused(note.must_leave);
+                if !note.must_leave {
+                    leadership.refused(uplink);
+                }
             } else if status == StatusCode::OK {
-                candidate.granted(known, self.step, note.lease.map(Into::into), Clock.instant())?;
+                let now = Clock.instant();
+                candidate.granted(known, self.step, note.lease.map(Into::into), now)?;
+                if let Some(lease) = note.lease {
+                    leadership.granted(uplink, self.name, lease.token, now + self.step.ttl());
+                }
             }
             Ok(())
         };

@@ -7,6 +7,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -15,15 +16,16 @@ use quorumd_support::systemd::{NotifyState, notify};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::Grants;
 use super::dial::{Fault, Link, Session, jittered};
+use super::interruption::{Cause, Interruptions, SILENT_AFTER};
 use super::search::Dialer;
 use crate::peer::transport::replacement::StallSeries;
+use crate::pki::Urgency;
 use crate::sidecar::http::problem::ApiError;
-use crate::sidecar::protocol::BEAT_EVERY;
 
-/// After so long without a beat, the agent looks for another member.
-const SILENT_AFTER: Duration = BEAT_EVERY.saturating_add(Duration::from_millis(700));
-/// After so much more, it breaks the streams, so that no caller takes them for current.
+/// So long after [`SILENT_AFTER`], the agent breaks the streams, so that no caller takes them for
+/// current.
 const DEAD_AFTER: Duration = Duration::from_secs(3);
 /// The longest time that a member gets to become ready again, before others are dialed.
 const UNREADY_GRACE: Duration = Duration::from_millis(400);
@@ -51,6 +53,10 @@ pub(super) struct Uplink {
     /// Limits only the log. Unlike a member, an agent does not repeat what has stalled, so a new
     /// connection helps until a caller does. A pause would cost the other callers their leases.
     stalls: Mutex<StallSeries>,
+    interruptions: Mutex<Interruptions>,
+    /// True if a caller has had a grant since the member was last ready. The grant may be over by
+    /// the time that the interruption is.
+    had_holders: AtomicBool,
     /// Has one receiver for each release that is owed, so that a stop can wait for them.
     pub(super) releases: watch::Sender<()>,
 }
@@ -61,6 +67,8 @@ impl Uplink {
             current: watch::Sender::new(None),
             faults: Mutex::default(),
             stalls: Mutex::new(StallSeries::new()),
+            interruptions: Mutex::default(),
+            had_holders: false.into(),
             releases: watch::Sender::new(()),
         }
     }
@@ -99,6 +107,16 @@ impl Uplink {
         ApiError::unavailable(format!("this agent reaches no member that is ready{reasons}"))
     }
 
+    /// Describes the interruption that lasts, or has just ended.
+    pub(super) fn recent_interruption(&self) -> Option<String> {
+        lock(&self.interruptions).recent(Instant::now()).map(|it| it.to_string())
+    }
+
+    /// Notes a grant at once, because an interruption may begin before the next beat.
+    pub(super) fn note_holder(&self) {
+        self.had_holders.store(true, Ordering::Relaxed);
+    }
+
     /// Runs as long as the agent serves.
     pub(super) async fn maintain(&self, mut dialer: Dialer) -> Infallible {
         notify(&[SEARCHING]);
@@ -114,6 +132,7 @@ impl Uplink {
                 format!("connected to {} as {name} with key {}", link.address, token.key());
             notify(&[NotifyState::Status(&status)]);
             lock(&self.faults).clear();
+            self.note_health(Some(Health::Ready), &dialer.grants);
             self.current.send_replace(Some((link.clone(), Health::Ready)));
             session = self.follow(session, &mut dialer).await;
         }
@@ -121,9 +140,10 @@ impl Uplink {
 
     /// Uses a session until there is a better one, and returns that.
     async fn follow(&self, mut session: Session, dialer: &mut Dialer) -> Session {
+        let grants = dialer.grants.clone();
         loop {
-            let mut health = self.next_health(&mut session, Health::Ready).await;
-            dialer.grants.candidates.set_barred(&session.barred);
+            let mut health = self.next_health(&mut session, Health::Ready, &grants).await;
+            grants.candidates.set_barred(&session.barred);
             let has_new_token = dialer.has_new_token(&session);
             if health == Some(Health::Ready) && !has_new_token {
                 continue;
@@ -139,7 +159,7 @@ impl Uplink {
             while let Some(last) = health.filter(|&it| it != Health::Ready || has_new_token) {
                 tokio::select! {
                     biased;
-                    next = self.next_health(&mut session, last) => health = next,
+                    next = self.next_health(&mut session, last, &grants) => health = next,
                     better = &mut search => {
                         if last != Health::Silent {
                             tokio::spawn(close_later(session));
@@ -157,7 +177,12 @@ impl Uplink {
     }
 
     /// Waits for a beat, or for its absence. Returns `None` if the session is over.
-    async fn next_health(&self, session: &mut Session, last: Health) -> Option<Health> {
+    async fn next_health(
+        &self,
+        session: &mut Session,
+        last: Health,
+        grants: &Grants,
+    ) -> Option<Health> {
         let patience = if last == Health::Silent { DEAD_AFTER } else { SILENT_AFTER };
         let next = match timeout(patience, session.next_beat()).await {
             Ok(Ok(_)) if session.has_stalled() => {
@@ -174,10 +199,34 @@ impl Uplink {
             Err(_) => Ok(Health::Silent),
         };
         let next = next.map_err(|why| self.report(&session.link.address, &why)).ok();
+        self.note_health(next, grants);
         if next != Some(last) {
             self.current.send_replace(next.map(|health| (session.link.clone(), health)));
         }
         next
+    }
+
+    /// Logs each interruption at its end, when its length is known.
+    fn note_health(&self, health: Option<Health>, grants: &Grants) {
+        let cause = match health {
+            Some(Health::Ready) => None,
+            Some(Health::Silent) => Some(Cause::Silent),
+            Some(Health::Unready) => Some(Cause::Unready),
+            None => Some(Cause::Closed),
+        };
+        if let Some(cause) = cause {
+            return lock(&self.interruptions).failed(cause, Instant::now());
+        }
+
+        let ended = lock(&self.interruptions).ready(Instant::now());
+        let has_holders = grants.urgency() == Urgency::Holder;
+        let had_holders = self.had_holders.swap(has_holders, Ordering::Relaxed);
+        let Some(interruption) = ended.map(|it| it.to_string()) else { return };
+        if had_holders {
+            log::warn!(interruption, "callers had no member while they led or held locks");
+        } else {
+            log::info!(interruption, "callers had no member");
+        }
     }
 
     fn report(&self, address: &str, fault: &Fault) {

@@ -224,10 +224,34 @@ fn a_caller_learns_only_the_latest_fault_of_each_member() {
         let listener = member.listen(8).unwrap();
         while listener.accept().await.is_ok() {}
     });
-    logged("has responded");
+    logged("before the connection was closed");
     let said = get(&mocked.agent.socket, "/readyz").expect(503).text();
     assert_eq!(said.matches(&address.to_string()).count(), 1, "{said}");
     assert!(!said.contains("Connection refused"), "{said}");
+    assert!(said.contains("load balancer") && !said.contains("token"), "{said}");
+}
+
+#[test]
+fn only_a_certificate_is_blamed_on_the_token() {
+    let mut mocked = Mocked::start(&[]);
+    let other_cluster = Mocked::start(&[]);
+    let web_server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addresses = [other_cluster.address, web_server.local_addr().unwrap()];
+    std::thread::spawn(move || {
+        for mut socket in web_server.incoming().flatten() {
+            let _ = socket.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+            let _ = socket.read_to_end(&mut Vec::new());
+        }
+    });
+    mocked.agent.kill();
+    mocked.agent.arguments.push(format!("--members={},{}", addresses[0], addresses[1]));
+    mocked.agent.spawn();
+
+    let reasons = ["no member of the token's cluster and CA", "the TLS handshake has failed"];
+    for (address, reason) in addresses.iter().zip(reasons) {
+        let text = format!("{address}: {reason}");
+        wait_until(&text, || mocked.agent.log().contains(&text).then_some(()));
+    }
 }
 
 /// An empty directory does not show that a caller has a lease.
