@@ -102,6 +102,8 @@ features! {
     /// The operations `TakeOverEntry` and `TakeOverLeases` stop the renewals of a lease, instead of
     /// ending it under its holder.
     Takeovers = 9,
+    /// The leader marks the leases of hosts that it cannot reach, and removes these marks again.
+    UnreachableHolders = 9,
 }
 
 impl Feature {

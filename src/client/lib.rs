@@ -85,7 +85,7 @@ pub use crate::messages::{
 pub use crate::messages::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView,
 };
-pub use crate::messages::{JoinView, JoinsAnswer, Timed};
+pub use crate::messages::{JoinView, JoinsAnswer, Timed, Unreachable};
 pub use crate::messages::{KeyChange, KeyChangeKind, LogAnswer};
 pub use crate::messages::{TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer};
 pub use acquire::{AcquireOptions, Acquiring, CampaignOptions, Turn};

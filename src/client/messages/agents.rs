@@ -14,6 +14,27 @@ pub struct AgentsAnswer {
     pub keys: Vec<AgentKeyView>,
     /// The members that serve agents, and those that did not respond, in order of their names.
     pub members: Vec<AgentMemberView>,
+    /// The agents that have leases, but no connection with a member that has responded, in order
+    /// of rule and host.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub disconnected: Vec<DisconnectedAgent>,
+}
+
+/// An agent that has left leases behind.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct DisconnectedAgent {
+    /// The name that the agent gave its host.
+    pub host: String,
+    /// The name of its rule, without `@`.
+    pub rule: String,
+    /// The number of its leases.
+    pub leases: u64,
+    /// When the last of its locks and elections ends, in milliseconds since 1970. Absent until the
+    /// leader has marked them as unreachable.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_until_ms: Option<u64>,
 }
 
 /// The connection of one agent.

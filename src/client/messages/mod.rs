@@ -37,6 +37,7 @@ mod takeover;
 mod text;
 mod timed;
 mod tokens;
+mod unreachable;
 mod watch;
 
 #[cfg(test)]
@@ -49,7 +50,7 @@ pub use access::{
 #[doc(hidden)]
 pub use addresses::AddressClaim;
 pub use addresses::{AddressHolder, AddressesAnswer};
-pub use agents::{AgentKeyView, AgentMemberView, AgentView, AgentsAnswer};
+pub use agents::{AgentKeyView, AgentMemberView, AgentView, AgentsAnswer, DisconnectedAgent};
 pub use barrier::{
     BarrierLeaveAnswer, BarrierMessage, BarrierReadyAnswer, BarrierRequest, BarrierView,
     BarriersAnswer,
@@ -97,4 +98,5 @@ pub use timed::{Timed, TimedLockAnswer};
 pub use tokens::{
     JoinView, JoinsAnswer, TokenAnswer, TokenPhase, TokenRequest, TokenView, TokensAnswer,
 };
+pub use unreachable::Unreachable;
 pub use watch::{WatchEvent, WatchEventKind, WatchMessage};

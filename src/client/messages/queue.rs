@@ -5,7 +5,7 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::text::{self, entry, optional};
-use super::{DurationText, HexId, KeyName, PastHolder, Problem, Timed};
+use super::{DurationText, HexId, KeyName, PastHolder, Problem, Timed, Unreachable};
 
 /// Determines what keeps a lease alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -398,6 +398,13 @@ pub struct Place {
     /// milliseconds since 1970. Absent if that is no longer known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub joined_ms: Option<u64>,
+    /// Present while the cluster cannot reach the entry's host, except in the messages of a stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreachable: Option<Unreachable>,
+    /// True if an operator has taken the lease over, so that it is not renewed any more. Absent in
+    /// the messages of a stream.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub taken_over: bool,
 }
 
 impl Place {
@@ -415,7 +422,18 @@ impl Place {
             since_ms: None,
             timed: None,
             joined_ms: None,
+            unreachable: None,
+            taken_over: false,
         }
+    }
+
+    /// Says why the entry is about to end, if it is.
+    #[doc(hidden)]
+    pub fn warning(&self) -> Option<String> {
+        let lost =
+            self.unreachable.map(|it| format!("unreachable, lease ends by {}", it.end_text()));
+        let takeover = self.taken_over.then(|| "being taken over".to_owned());
+        lost.into_iter().chain(takeover).reduce(|lost, takeover| format!("{lost}, {takeover}"))
     }
 }
 

@@ -42,7 +42,7 @@ impl StateMachine {
     }
 
     /// Returns true if only [`ManageStep::Force`] can end this lease or its queue entries.
-    pub(crate) fn is_pinned(&self, lease: LeaseId) -> bool {
+    pub fn is_pinned(&self, lease: LeaseId) -> bool {
         let Some(lease) = self.leases.find(lease) else { return false };
         let prefix = UNMANAGED_PREFIX.as_bytes();
 
