@@ -117,6 +117,42 @@ class Processes(Case):
         parent.kill()
         until(lambda: not self.leases())
 
+    def test_a_registration_ends_with_its_process_and_not_with_a_child(self) -> None:
+        parent = self.program("""
+            with client.register(name, "", ttl=3600):
+                before = client.get(name)
+                if not os.fork():
+                    sys.exit()
+                os.wait()
+                if not os.fork():
+                    print(client.get(name) == before)
+                sys.stdin.read()
+        """)
+        self.assertEqual(self.said(parent), "True")
+        parent.kill()
+        until(lambda: not self.other.get(self.name))
+
+    def test_a_stopped_process_is_unregistered_until_it_continues(self) -> None:
+        worker = self.program("""
+            with client.register(name, "here", ttl=3):
+                print("registered")
+                input()
+        """)
+        self.assertEqual(self.said(worker), "registered")
+        with stopped(worker):
+            until(lambda: not self.other.get(self.name))
+        self.assertEqual(until(lambda: self.other.get(self.name)).text, "here")
+        some(worker.stdin).write(b"\n")
+        self.assertEqual(worker.wait(PATIENCE), 0)
+        until(lambda: not self.other.get(self.name))
+
+    def test_the_registration_of_a_process_that_dies_unseen_expires(self) -> None:
+        worker = self.program('client.register(name, "", ttl=3); print("registered"); input()')
+        self.assertEqual(self.said(worker), "registered")
+        with self.node.down():
+            worker.kill()
+        until(lambda: not self.other.get(self.name))
+
     def test_a_client_can_be_sent_to_another_process(self) -> None:
         self.assertTrue(self.client.is_alive())
         self.assertTrue(pickle.loads(pickle.dumps(self.client)).is_alive())

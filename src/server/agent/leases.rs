@@ -58,6 +58,6 @@ fn report_exit(grants: Arc<Grants>, uplink: &Arc<Uplink>, lease: LeaseId, ttl: D
     let delivery = uplink.clone().release(report, Span::from_duration(ttl));
     uplink.owe(async move {
         delivery.await;
-        grants.linger.note_end(lease);
+        grants.linger.note_end(lease, &grants.candidates.uplink);
     });
 }

@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use super::forward::{Call, Reply};
 use super::linger::Intent;
 use super::uplink::{Health, Uplink};
-use super::{Grants, locks, steps};
+use super::{Grants, leases, locks, steps};
 use crate::api::routes::route::{Relay, Usage};
 use crate::host::{AccessRules, Caller, Subject};
 use crate::sidecar::http::body::{RequestBody, check_headers, read as read_body};
@@ -320,7 +320,7 @@ impl Agent {
     }
 
     /// Treats a request as the table of routes says.
-    async fn relay(&self, caller: &Caller, mut call: Call) -> Result<Reply, ApiError> {
+    async fn relay(&self, caller: &Caller, call: Call) -> Result<Reply, ApiError> {
         let Self { uplink, grants, workers } = self;
         let linger = &grants.linger;
         let (relay, name) = call.relay();
@@ -328,9 +328,6 @@ impl Agent {
         if matches!(relay, Relay::Step | Relay::Lock | Relay::Lease | Relay::Renew) {
             grants.requested.notify_one();
             grants.files.mark_as_used().await;
-        }
-        if relay == Relay::Lease {
-            call.name_process(caller.pid);
         }
         match relay {
             Relay::Alive => Ok(plain("ok\n")),
@@ -345,19 +342,20 @@ impl Agent {
                 locks::respond(grants, workers, caller, name, call).await
             }
             Relay::Renew | Relay::Revoke => match lease_in_path(name) {
-                Some(lease) if relay == Relay::Renew => self.renew(lease, &call).await,
+                Some(lease) if relay == Relay::Renew => self.renew(caller, lease, call).await,
                 Some(lease) => self.revoke(lease, &call).await,
                 // The member explains what is wrong with the id.
                 None => Ok(uplink.forward(&call).await?.0),
             },
-            Relay::Once | Relay::Again | Relay::Lease => Ok(uplink.forward(&call).await?.0),
+            Relay::Lease => leases::forward(grants, uplink, caller, call).await,
+            Relay::Once | Relay::Again => Ok(uplink.forward(&call).await?.0),
         }
     }
 
     /// `POST /v1/leases/{id}/keepalive`
-    async fn renew(&self, lease: LeaseId, call: &Call) -> Result<Reply, ApiError> {
+    async fn renew(&self, caller: &Caller, lease: LeaseId, call: Call) -> Result<Reply, ApiError> {
         let linger = &self.grants.linger;
-        let (reply, _) = self.uplink.forward(call).await?;
+        let reply = leases::forward(&self.grants, &self.uplink, caller, call).await?;
         match (reply.status(), reply.body()) {
             (StatusCode::OK, Either::Left(Body::Full(json))) => _ = linger.note_lease(json),
             (StatusCode::NOT_FOUND, _) => linger.note_end(lease, &self.uplink),
@@ -385,6 +383,7 @@ impl Agent {
         };
         let reply = self.uplink.forward_release(call, take_over).await?;
         if has_ended(reply.status()) {
+            self.grants.watched_leases.forget(lease);
             self.grants.linger.note_end(lease, &self.uplink);
         }
         Ok(reply)

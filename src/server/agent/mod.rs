@@ -11,6 +11,7 @@
 //! | `candidates.rs` | keeps their candidates, and lets them leave |
 //! | `candidate_file.rs`, `file_writer.rs`, `step_files.rs` | keeps the candidates for a restart |
 //! | `locks.rs` | ends timed locks on time |
+//! | `leases.rs` | ends a lease when the process in its `pid` exits |
 //! | `linger.rs`, `owed.rs` | serves the remaining holders and sends releases after a stop signal |
 //! | `token_file.rs` | reads the token again |
 //! | `forward.rs` | sends one request, and again after a failover if that is harmless |
@@ -23,6 +24,7 @@ mod dial;
 mod file_writer;
 mod forward;
 mod interruption;
+mod leases;
 mod linger;
 mod local;
 mod locks;
@@ -48,6 +50,7 @@ use self::linger::Linger;
 pub use self::local::Sockets;
 use crate::pki::{AgentToken, Urgency};
 use crate::sidecar::inherited;
+use crate::sidecar::watched_leases::WatchedLeases;
 use crate::sidecar::workers::Dependents;
 use candidates::Candidates;
 use file_writer::FileWriter;
@@ -79,6 +82,7 @@ struct Grants {
     locks: Arc<Locks>,
     /// Knows the leases that callers renew themselves.
     linger: Linger,
+    watched_leases: WatchedLeases,
     files: Arc<FileWriter>,
     /// True if an earlier agent has used the directory, and may have made grants.
     has_predecessor: bool,
@@ -136,7 +140,15 @@ pub async fn serve(
     let files = Arc::new(FileWriter::start(files)?);
     let candidates = Candidates::resume(found, files.clone(), uplink.clone());
     let (locks, linger, requested) = (Locks::new(uplink.clone()), Linger::default(), Notify::new());
-    let grants = Arc::new(Grants { candidates, locks, linger, files, has_predecessor, requested });
+    let grants = Arc::new(Grants {
+        watched_leases: WatchedLeases::default(),
+        candidates,
+        locks,
+        linger,
+        files,
+        has_predecessor,
+        requested,
+    });
 
     let surveying = uplink.clone();
     let ending = inherited::end_grants(move |survey| {

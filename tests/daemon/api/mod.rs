@@ -15,3 +15,4 @@ pub mod rights;
 pub mod scripted;
 pub mod status;
 pub mod user_limits;
+pub mod watched_leases;

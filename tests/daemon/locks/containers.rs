@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use rustix::process::Signal;
 
 use crate::api::python;
+use crate::api::watched_leases::until_key;
 use crate::support::harness::{Cluster, Node, Options, Process, in_namespaces, program};
 use crate::support::harness::{report_skipped, repository, signal, wait_until};
 
@@ -113,6 +114,11 @@ fn contained_daemon(node: &Node) -> Process {
     daemon
 }
 
+fn kernel_version() -> Vec<u32> {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    release.split(['.', '-']).map_while(|it| it.parse().ok()).collect()
+}
+
 fn stop(mut container: Process, by: Signal) {
     let children = format!("/proc/{0}/task/{0}/children", container.0.id());
     signal(fs::read_to_string(children).unwrap().trim().parse().unwrap(), by);
@@ -125,9 +131,7 @@ fn a_daemon_in_its_own_pid_namespace_recognizes_holders_after_a_restart() {
     if !python::is_installed() || !in_namespaces(&[]) {
         return;
     }
-    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
-    let version: Vec<u32> = release.split(['.', '-']).map_while(|it| it.parse().ok()).collect();
-    if version < vec![6, 9] {
+    if kernel_version() < vec![6, 9] {
         return report_skipped("pidfds have no inodes before Linux 6.9");
     }
     let cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
@@ -143,4 +147,28 @@ fn a_daemon_in_its_own_pid_namespace_recognizes_holders_after_a_restart() {
         holder.still_holds(node, &format!("after {by:?}"));
     }
     holder.kill_until_free(node);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_registration_ends_with_a_process_that_the_daemon_cannot_see() {
+    const WORKER: &str = "
+import quorumd, signal
+with quorumd.Client().register('k', '', ttl=3600):
+    signal.pause()
+";
+    if !python::is_installed() || !in_namespaces(&[]) {
+        return;
+    }
+    if kernel_version() < vec![6, 5] {
+        return report_skipped("a socket has no pidfd of its peer before Linux 6.5");
+    }
+    let cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
+    let node = &cluster.nodes[0];
+    let _daemon = contained_daemon(node);
+    let mut python = python::interpreter();
+    let worker = Process::spawn(python.args(["-c", WORKER]).env("QUORUMD_SOCKET", &node.socket));
+    until_key(&node.socket, "k", 200);
+    drop(worker);
+    until_key(&node.socket, "k", 404);
 }
