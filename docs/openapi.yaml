@@ -445,6 +445,7 @@ paths:
         With `Accept: text/event-stream`, the stream consists of Server-Sent Events.
       x-access: rules
       parameters:
+        - {$ref: "#/components/parameters/lease_pid"}
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
       requestBody:
@@ -677,6 +678,7 @@ paths:
         waits for a timed lock, gets 409.
       x-access: rules
       parameters:
+        - {$ref: "#/components/parameters/lease_pid"}
         - {$ref: "#/components/parameters/timeout"}
       responses:
         "200":
@@ -2377,6 +2379,14 @@ components:
         does not mean that the caller is the holder. The entry stays until it is released or its
         lease ends.
       schema: {type: boolean}
+    lease_pid:
+      name: pid
+      in: query
+      description: >-
+        With `"bind": "none"`, a process whose exit ends the lease: `self` for the one that made the
+        connection, or the number of the caller or its ancestor. Send it with every keepalive. The
+        exit does not end a lease that a lock, an election or a barrier uses.
+      schema: {type: string, pattern: "^(self|[0-9]+)$"}
     pid:
       name: pid
       in: query
