@@ -19,6 +19,7 @@ use super::agent_token;
 use super::files::run_options::value;
 use super::process::descriptors::{Descriptors, raise_descriptor_limit};
 use super::process::exit::{ExitCode, Failure, report_result};
+use super::process::parent;
 use super::process::signals::StopSignals;
 use super::process::sockets::LocalSocket;
 use super::process::watchdog::Watchdog;
@@ -61,6 +62,9 @@ pub struct AgentOptions {
     /// locks or leases. New holders are refused, and a second signal stops the agent
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
     linger: Span,
+    /// The pid of the `quorumd dev` that has started this agent
+    #[arg(long, hide = true)]
+    dev_pid: Option<u32>,
 }
 
 fn duration(text: &str) -> Result<Span, String> {
@@ -90,6 +94,10 @@ pub fn agent(options: &AgentOptions) -> ExitCode {
 }
 
 fn start(given: &AgentOptions) -> Result<(), Failure> {
+    if let Some(dev) = given.dev_pid {
+        parent::exit_with_parent(dev)?;
+    }
+
     let usage = |error| Failure::new(ExitCode::Usage, error);
     let (options, socket) = given.check().map_err(usage)?;
     let _log =
@@ -137,8 +145,10 @@ async fn loopback(
 
     let group =
         AccessRuleOptions { gids: vec![socket.path.metadata()?.gid()], ..Default::default() };
+    // The group cannot reach a socket in the directory of `quorumd dev`.
+    let group = given.dev_pid.is_none().then_some(group);
     let users = |uids: &(u32, u32)| AccessRuleOptions { uids: vec![*uids], ..Default::default() };
-    let rules = Some(given.http_uids.iter().map(users).chain([group]).collect());
+    let rules = Some(given.http_uids.iter().map(users).chain(group).collect());
     let rules = AccessRules::new(&AccessOptions { rules, ..AccessOptions::default() });
     Ok(Some((listener, Arc::new(rules))))
 }

@@ -1,12 +1,14 @@
 //! `quorumd dev`: starts a cluster of several processes on loopback addresses, watches it and stops
 //! it.
 //!
-//! `dev_files` creates the files. The nodes are ordinary ones, started by `run`. No node outlives
-//! this process: the main thread starts each of them, and the kernel kills them when that thread
-//! ends (`parent`).
+//! `dev_files` and `dev_agent` create the files. The nodes and the agent are ordinary ones. None
+//! outlives this process: the main thread starts each of them, and the kernel kills them when that
+//! thread ends (`parent`).
 
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -20,6 +22,7 @@ use tokio::process::{Child, Command};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::files::dev_agent::{self, DevAgent};
 use super::files::dev_files::{self, DevCluster, DevNode};
 use super::process::exit::{ExitCode, Failure, print_line, report_result};
 use super::process::signals::StopSignals;
@@ -34,10 +37,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time that a node has to stop, in addition to its own `shutdown_grace`.
 const STOP_MARGIN: Duration = Duration::from_secs(2);
+/// Time for which a stopping agent tries to send its callers' last releases.
+const AGENT_GRACE: Duration = Duration::from_secs(5);
 /// Time that a node has to respond to one request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of lines from a node's log that are printed when it fails.
 const LOG_LINES: usize = 10;
+/// The name of the agent's host in lists and histories.
+const AGENT_HOST: &str = "app1";
 
 /// The command line options of `quorumd dev`.
 #[derive(Clone, Debug, clap::Args)]
@@ -52,7 +59,12 @@ pub struct DevOptions {
     /// Directory for the nodes' configuration files, certificates, data, sockets and logs
     #[arg(long = "dir", value_name = "DIR", default_value = "quorumd-dev")]
     pub directory: PathBuf,
+    /// Add an agent, whose rule is in DIR/n1/quorumd.yaml, and issue fencing tokens as long as in
+    /// production. --dir keeps both
+    #[arg(long)]
+    pub agent: bool,
     /// Also serve the API over TCP, as Java needs it: n1 on 127.0.0.1:PORT, n2 on the next port...
+    /// An agent comes before n1
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..65_000))]
     pub http: Option<u16>,
 }
@@ -72,8 +84,15 @@ pub fn dev(options: &DevOptions) -> ExitCode {
 
 fn start(options: &DevOptions) -> Result<(), Failure> {
     let mut cluster = dev_files::prepare(&options.directory, options.voters, options.learners)?;
+    let has_agent = options.agent || dev_agent::exists(&cluster.directory);
+    let mut agent = has_agent.then(|| dev_agent::prepare(&mut cluster)).transpose()?;
+
     if let Some(first_port) = options.http {
-        for (node, port) in cluster.nodes.iter_mut().zip(first_port..=u16::MAX) {
+        let mut ports = first_port..=u16::MAX;
+        if let Some(agent) = &mut agent {
+            agent.http = ports.next().map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
+        }
+        for (node, port) in cluster.nodes.iter_mut().zip(ports) {
             node.serve_http(port)?;
         }
     }
@@ -84,24 +103,24 @@ fn start(options: &DevOptions) -> Result<(), Failure> {
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    runtime.block_on(supervise(&cluster))
+    runtime.block_on(supervise(&cluster, agent.as_ref()))
 }
 
-async fn supervise(cluster: &DevCluster) -> Result<(), Failure> {
+async fn supervise(cluster: &DevCluster, agent: Option<&DevAgent>) -> Result<(), Failure> {
     let mut signals = StopSignals::new().context("cannot listen for signals")?;
     remove_cluster_file(cluster)?;
     let _ports = reserve_ports(cluster).await?;
 
     print_line(&format!("starting {} nodes", cluster.nodes.len()));
-    let mut processes = Processes::start(cluster)?;
+    let mut processes = Processes::default();
     let outcome = tokio::select! {
         signal = signals.next() => Ok(Some(signal)),
-        ready = processes.ready() => ready.map(|()| None),
+        ready = processes.start(cluster, agent) => ready.map(|()| None),
     };
     let outcome = match outcome {
         Ok(None) => {
-            write_cluster_file(cluster, &processes)?;
-            print_line(&instructions(cluster)?);
+            write_cluster_file(cluster, agent, &processes)?;
+            print_line(&instructions(cluster, agent)?);
             Ok(processes.watch(&mut signals).await)
         }
         Ok(Some(signal)) => Ok(signal),
@@ -111,7 +130,7 @@ async fn supervise(cluster: &DevCluster) -> Result<(), Failure> {
     if let Ok(signal) = &outcome {
         print_line(&format!("{signal}: stopping; a second signal stops immediately"));
     }
-    let clean = processes.stop(&mut signals).await;
+    let clean = processes.stop(cluster, &mut signals).await;
     remove_cluster_file(cluster)?;
 
     // A failed start is reported only now, after the remaining nodes have been stopped.
@@ -126,10 +145,8 @@ async fn supervise(cluster: &DevCluster) -> Result<(), Failure> {
 /// Returns one socket per address, which reserves its port. See [`dev_files::reserve`].
 async fn reserve_ports(cluster: &DevCluster) -> anyhow::Result<Vec<TcpSocket>> {
     let deadline = Instant::now() + PORT_TIMEOUT;
-    let addresses = cluster.nodes.iter().flat_map(|node| {
-        let all = [Some(node.config.listen), node.config.etcd, node.http()];
-        all.into_iter().flatten().map(move |address| (node, address))
-    });
+    let addresses =
+        cluster.nodes.iter().flat_map(|node| node.addresses().map(move |address| (node, address)));
 
     let mut sockets = Vec::new();
     for (node, address) in addresses {
@@ -152,43 +169,104 @@ async fn reserve_ports(cluster: &DevCluster) -> anyhow::Result<Vec<TcpSocket>> {
     Ok(sockets)
 }
 
-/// The processes of the nodes, in the order of the nodes.
-struct Processes<'a> {
-    running: Vec<Process<'a>>,
+/// How a node or the agent is run.
+struct Sidecar {
+    /// What messages call it.
+    title: String,
+    /// The arguments with which a developer can also start it.
+    arguments: Vec<OsString>,
+    /// The option that ties it to this process.
+    parent_option: &'static str,
+    socket: PathBuf,
+    log: PathBuf,
+    /// The time that it needs to stop.
+    grace: Duration,
 }
 
-struct Process<'a> {
-    node: &'a DevNode,
+impl Sidecar {
+    fn of_node(node: &DevNode) -> Self {
+        Self {
+            title: format!("node {}", node.name),
+            arguments: vec!["run".into(), "--config".into(), node.config_path.clone().into()],
+            parent_option: "--exit-with-parent",
+            socket: node.config.socket.path.clone(),
+            log: node.log.clone(),
+            grace: node.config.shutdown_grace.as_duration(),
+        }
+    }
+
+    fn of_agent(agent: &DevAgent) -> Self {
+        let mut arguments: Vec<OsString> = vec!["agent".into(), "--name".into(), AGENT_HOST.into()];
+        arguments.extend(["--token-file".into(), agent.token.clone().into()]);
+        arguments.extend(["--socket".into(), agent.socket.clone().into()]);
+        // The address may have been edited since the token was made.
+        arguments.extend(["--members".into(), agent.member.to_string().into()]);
+        if let Some(address) = agent.http {
+            arguments.extend(["--http".into(), address.to_string().into()]);
+        }
+        Self {
+            title: "the agent".to_owned(),
+            arguments,
+            parent_option: "--dev-pid",
+            socket: agent.socket.clone(),
+            log: agent.log.clone(),
+            grace: AGENT_GRACE,
+        }
+    }
+}
+
+/// The processes of the nodes in their order, and then that of the agent.
+#[derive(Default)]
+struct Processes {
+    running: Vec<Process>,
+}
+
+struct Process {
+    sidecar: Sidecar,
     pid: u32,
     /// `None` once the process has ended.
     child: Option<Child>,
 }
 
-impl<'a> Processes<'a> {
-    fn start(cluster: &'a DevCluster) -> anyhow::Result<Self> {
-        let program = std::env::current_exe().context("cannot find the path of this program")?;
-        let mut running = Vec::new();
+impl Processes {
+    /// Starts all processes, and returns when they are ready. May be dropped at any await.
+    async fn start(
+        &mut self,
+        cluster: &DevCluster,
+        agent: Option<&DevAgent>,
+    ) -> anyhow::Result<()> {
         for node in &cluster.nodes {
-            let child = start_node(&program, node)
-                .with_context(|| format!("cannot start node {}", node.name))?;
-            let pid = child.id().with_context(|| format!("node {} has exited", node.name))?;
-            running.push(Process { node, pid, child: Some(child) });
+            self.add(Sidecar::of_node(node))?;
         }
-        Ok(Self { running })
+        self.ready().await?;
+
+        // An agent that started with the nodes would be refused, and pause before its next attempt.
+        if let Some(agent) = agent {
+            self.add(Sidecar::of_agent(agent))?;
+            self.ready().await?;
+        }
+        Ok(())
     }
 
-    /// Waits until every node is ready. Fails if a node ends, or if it takes too long.
+    fn add(&mut self, sidecar: Sidecar) -> anyhow::Result<()> {
+        let child = spawn(&sidecar).with_context(|| format!("cannot start {}", sidecar.title))?;
+        let pid = child.id().with_context(|| format!("{} has exited", sidecar.title))?;
+        self.running.push(Process { sidecar, pid, child: Some(child) });
+        Ok(())
+    }
+
+    /// Waits until every process is ready. Fails if one ends, or if it takes too long.
     async fn ready(&mut self) -> anyhow::Result<()> {
         let mut deadline = Instant::now() + READY_TIMEOUT;
         deadline += READY_TIMEOUT_PER_NODE * u32::try_from(self.running.len())?;
 
         let mut waiting = JoinSet::new();
         for process in &self.running {
-            let socket = process.node.config.socket.path.clone();
-            let name = process.node.name.clone();
+            let socket = process.sidecar.socket.clone();
+            let title = process.sidecar.title.clone();
             waiting.spawn(async move {
                 let response = wait_until_ready(&socket, deadline).await;
-                response.map_err(|last| anyhow!("node {name} is not ready: {last}"))
+                response.map_err(|last| anyhow!("{title} is not ready: {last}"))
             });
         }
 
@@ -197,11 +275,11 @@ impl<'a> Processes<'a> {
                 (index, status) = self.ended() => {
                     let Some(process) = self.running.get(index) else { continue };
                     bail!(
-                        "node {} ended {}; the end of {}:\n{}",
-                        process.node.name,
+                        "{} ended {}; the end of {}:\n{}",
+                        process.sidecar.title,
                         describe(status),
-                        process.node.log.display(),
-                        tail(&process.node.log)
+                        process.sidecar.log.display(),
+                        tail(&process.sidecar.log)
                     );
                 }
                 done = waiting.join_next() => match done {
@@ -212,7 +290,7 @@ impl<'a> Processes<'a> {
         }
     }
 
-    /// Reports nodes that end unexpectedly. Returns when a signal arrives.
+    /// Reports processes that end unexpectedly. Returns when a signal arrives.
     async fn watch(&mut self, signals: &mut StopSignals) -> &'static str {
         loop {
             tokio::select! {
@@ -220,12 +298,12 @@ impl<'a> Processes<'a> {
                 (index, status) = self.ended() => {
                     let Some(process) = self.running.get(index) else { continue };
                     print_line(&format!(
-                        "node {} (pid {}) ended {}; the others still run. To start it again:\n  \
-                         quorumd run --config {}",
-                        process.node.name,
+                        "{} (pid {}) ended {}; the others still run. To start it again:\n  \
+                         quorumd {}",
+                        process.sidecar.title,
                         process.pid,
                         describe(status),
-                        process.node.config_path.display()
+                        process.sidecar.arguments.join(OsStr::new(" ")).display()
                     ));
                 }
             }
@@ -249,24 +327,16 @@ impl<'a> Processes<'a> {
 
     /// Stops every process, and kills those that do not end in time, or all at once on a second
     /// signal. Returns true if all ended cleanly.
-    async fn stop(&mut self, signals: &mut StopSignals) -> bool {
-        for process in self.running.iter().filter(|process| process.child.is_some()) {
-            // This fails only if the process has just ended.
-            let pid = i32::try_from(process.pid).ok().and_then(Pid::from_raw);
-            let _ = pid.map(|pid| kill_process(pid, Signal::TERM));
-        }
-
-        let grace = |process: &Process<'_>| process.node.config.shutdown_grace.as_millis();
-        let longest = self.running.iter().map(grace).max().unwrap_or(0);
-        let deadline = Instant::now() + Duration::from_millis(longest) + STOP_MARGIN;
-        let mut clean = true;
-        while self.running.iter().any(|process| process.child.is_some()) {
-            tokio::select! {
-                (_, status) = self.ended() => clean &= status.is_ok_and(|status| status.success()),
-                _ = signals.next() => break,
-                () = tokio::time::sleep_until(deadline) => break,
-            }
-        }
+    async fn stop(&mut self, cluster: &DevCluster, signals: &mut StopSignals) -> bool {
+        // The agent goes first, because it needs a node for its callers' last releases.
+        let in_order = async {
+            let agent_is_clean = self.terminate_from(cluster.nodes.len()).await;
+            self.terminate_from(0).await && agent_is_clean
+        };
+        let mut clean = tokio::select! {
+            clean = in_order => clean,
+            _ = signals.next() => false,
+        };
 
         for process in &mut self.running {
             if let Some(mut child) = process.child.take() {
@@ -274,6 +344,26 @@ impl<'a> Processes<'a> {
                 // This fails only if the process has just ended.
                 let _ = child.kill().await;
             }
+        }
+        clean
+    }
+
+    /// Sends SIGTERM to the processes from index `first` on. Returns true if they all ended cleanly
+    /// and in time.
+    async fn terminate_from(&mut self, first: usize) -> bool {
+        let mut longest = Duration::ZERO;
+        for process in self.running.iter().skip(first).filter(|process| process.child.is_some()) {
+            // This fails only if the process has just ended.
+            let pid = i32::try_from(process.pid).ok().and_then(Pid::from_raw);
+            let _ = pid.map(|pid| kill_process(pid, Signal::TERM));
+            longest = longest.max(process.sidecar.grace);
+        }
+
+        let deadline = Instant::now() + longest + STOP_MARGIN;
+        let mut clean = true;
+        while self.running.iter().skip(first).any(|process| process.child.is_some()) {
+            let Ok((_, status)) = timeout_at(deadline, self.ended()).await else { return false };
+            clean &= status.is_ok_and(|status| status.success());
         }
         clean
     }
@@ -289,20 +379,19 @@ async fn first_of<F: Future + Unpin>(mut futures: Vec<F>) -> F::Output {
     .await
 }
 
-fn start_node(program: &Path, node: &DevNode) -> anyhow::Result<Child> {
+fn spawn(sidecar: &Sidecar) -> anyhow::Result<Child> {
+    let program = std::env::current_exe().context("cannot find the path of this program")?;
     let log = File::options()
         .create(true)
         .append(true)
-        .open(&node.log)
-        .with_context(|| format!("cannot open {}", node.log.display()))?;
+        .open(&sidecar.log)
+        .with_context(|| format!("cannot open {}", sidecar.log.display()))?;
     let also = log.try_clone()?;
 
     let mut command = Command::new(program);
     command
-        .arg("run")
-        .arg("--config")
-        .arg(&node.config_path)
-        .arg("--exit-with-parent")
+        .args(&sidecar.arguments)
+        .arg(sidecar.parent_option)
         .arg(std::process::id().to_string())
         .stdin(Stdio::null())
         .stdout(log)
@@ -362,6 +451,8 @@ fn tail(path: &Path) -> String {
 #[derive(Serialize)]
 struct ClusterFile<'a> {
     nodes: Vec<ClusterNode<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    agent: Option<ClusterNode<'a>>,
 }
 
 #[derive(Serialize)]
@@ -369,6 +460,7 @@ struct ClusterNode<'a> {
     name: &'a str,
     pid: u32,
     socket: &'a Path,
+    /// For the agent, this is the file that has its rule.
     config: &'a Path,
     /// The address of the API of etcd.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -382,16 +474,29 @@ fn cluster_file(cluster: &DevCluster) -> PathBuf {
     cluster.directory.join("cluster.json")
 }
 
-fn write_cluster_file(cluster: &DevCluster, processes: &Processes<'_>) -> anyhow::Result<()> {
-    let nodes = processes.running.iter().map(|process| ClusterNode {
-        name: &process.node.name,
+fn write_cluster_file(
+    cluster: &DevCluster,
+    agent: Option<&DevAgent>,
+    processes: &Processes,
+) -> anyhow::Result<()> {
+    let url = |address: SocketAddr| format!("http://{address}");
+    let nodes = cluster.nodes.iter().zip(&processes.running).map(|(node, process)| ClusterNode {
+        name: &node.name,
         pid: process.pid,
-        socket: &process.node.config.socket.path,
-        config: &process.node.config_path,
-        etcd: process.node.config.etcd.map(|address| format!("http://{address}")),
-        http: process.node.http().map(|address| format!("http://{address}")),
+        socket: &node.config.socket.path,
+        config: &node.config_path,
+        etcd: node.config.etcd.map(url),
+        http: node.http().map(url),
     });
-    let text = serde_json::to_string_pretty(&ClusterFile { nodes: nodes.collect() })?;
+    let agent = agent.zip(processes.running.last()).map(|(agent, process)| ClusterNode {
+        name: AGENT_HOST,
+        pid: process.pid,
+        socket: &agent.socket,
+        config: &agent.rule,
+        etcd: None,
+        http: agent.http.map(url),
+    });
+    let text = serde_json::to_string_pretty(&ClusterFile { nodes: nodes.collect(), agent })?;
     dev_files::write_atomically(&cluster_file(cluster), &text)
 }
 
@@ -420,9 +525,13 @@ fn requests(socket: &str) -> String {
 }
 
 /// Returns commands to try, with the paths of this cluster.
-fn instructions(cluster: &DevCluster) -> anyhow::Result<String> {
+fn instructions(cluster: &DevCluster, agent: Option<&DevAgent>) -> anyhow::Result<String> {
     let first = cluster.nodes.first().context("a cluster has at least one node")?;
-    let socket = first.config.socket.path.display().to_string();
+    let (socket, http) = match agent {
+        Some(agent) => (&agent.socket, agent.http),
+        None => (&first.config.socket.path, first.http()),
+    };
+    let socket = socket.display().to_string();
     let requests = requests(&socket);
 
     let control = std::env::current_exe()?.with_file_name("quorumctl");
@@ -436,12 +545,22 @@ fn instructions(cluster: &DevCluster) -> anyhow::Result<String> {
         learners => format!(", the last {learners} of them learners"),
     };
 
-    let over_tcp = first.http().map(|at| format!("curl http://{at}/v1/status\n"));
+    let about_agent = agent.map(|agent| {
+        format!(
+            "The commands below use the agent. Edit its rule in {}\n\
+             For `services`, `move` and `pause`, add --socket {}\n\n",
+            agent.rule.display(),
+            first.config.socket.path.display()
+        )
+    });
+    let about_agent = about_agent.unwrap_or_default();
+
+    let over_tcp = http.map(|at| format!("curl http://{at}/v1/status\n"));
     let over_tcp = over_tcp.unwrap_or_default();
 
     Ok(format!(
         "{} nodes are ready in {}{learners}; Ctrl-C stops them\n\n\
-         {requests}\n{over_tcp}\n\
+         {about_agent}{requests}\n{over_tcp}\n\
          export QUORUMD_SOCKET={socket}\n\
          {control} put shop/greeting hello\n\
          {control} lock demo -- sh -c 'echo holding with token $QUORUMD_TOKEN'\n\

@@ -13,8 +13,8 @@
 //! - `new_authority` replaces a lost CA key.
 //! - `recover` works on the files of a stopped node, and starts nothing.
 //! - `dev` starts several ordinary daemons, each as its own process. `dev_files` creates their
-//!   files from a plan that is written only once. Such a daemon differs from others only in that it
-//!   ends with its parent process (`parent`).
+//!   files from a plan that is written only once, and `dev_agent` those of their agent. Each of
+//!   these processes ends with its parent (`parent`).
 
 mod agent;
 mod agent_token;

@@ -272,7 +272,7 @@ fn listen_for_agents(config: &Config) -> anyhow::Result<Option<TcpListener>> {
 
 fn node_options(config: &Config, enroll: &EnrollOptions) -> node::Options {
     let mut replica = config.replica_options();
-    replica.follows_clock = !dev_files::has_made(config);
+    replica.follows_clock = !dev_files::has_small_numbers(config);
     // With this variable, the tests of upgrades run this program as an earlier or a later version.
     if cfg!(debug_assertions)
         && let Some(format) = std::env::var("QUORUMD_FORMAT").ok().and_then(|it| it.parse().ok())

@@ -210,7 +210,7 @@ with concurrent.futures.ThreadPoolExecutor(4) as pool:
 /// `work` fails at its first call.
 fn check_recipe(script: &str) {
     const PRELUDE: &str = r#"
-import billing, instances, locks, report, shards
+import billing, instances, report
 from unittest.mock import Mock
 class Rounds:
     def __init__(self, left, between=lambda: None): self.left, self.between = left, between
@@ -220,7 +220,7 @@ class Rounds:
         self.left -= 1
         return self.is_set()
 work = Mock(side_effect=[RuntimeError("the database is down")] + [None] * 99)
-billing.print = report.print = shards.print = work
+billing.print = report.print = work
 "#;
     with_recipes(|cluster| {
         run(on_host(cluster, "python3").arg("-c").arg(format!("{PRELUDE}{script}")));
@@ -303,13 +303,91 @@ assert next(leaders) is None
     check_recipe(SCRIPT);
 }
 
+/// The index of the worker that has a shard, and its token.
+type Owner = (usize, u64);
+
+fn batches(worker: &Group, shard: usize, token: u64) -> usize {
+    let batch = format!("shard {shard} with token {token}");
+    worker.said().lines().filter(|line| *line == batch).count()
+}
+
+/// Waits until all workers are in each queue, and each shard is processed by a worker that has at
+/// most `share` of them. Returns the owner of each shard.
+fn until_spread(cluster: &Cluster, workers: &[Group], share: usize) -> Vec<Owner> {
+    let owner = |shard: usize| {
+        let election = cluster.nodes[0].get(&format!("/v1/elections/mail/{shard}")).json();
+        let token = election["leader"]["token"].as_u64()?;
+        let worker = workers.iter().position(|worker| batches(worker, shard, token) > 0)?;
+        (election["candidates"].as_array()?.len() + 1 == workers.len()).then_some((worker, token))
+    };
+    wait_until(&format!("no worker has more than {share} shards"), || {
+        let owners: Vec<Owner> = (0..8).map(owner).collect::<Option<_>>()?;
+        let count = |worker| owners.iter().filter(|owner| owner.0 == worker).count();
+        (0..workers.len()).all(|worker| count(worker) <= share).then_some(owners)
+    })
+}
+
 #[test]
-fn worker_skips_a_taken_shard_and_releases_a_failed_one() {
-    const SCRIPT: &str = r"
-with locks.locked('mail/7', 600):
-    shards.run(Rounds(3))
-assert sorted(it.args[1] for it in work.mock_calls) == sorted([*range(7)] * 2), work.mock_calls
-";
+fn shards_spread_over_workers_stay_put_and_fail_over() {
+    with_recipes(|cluster| {
+        let start = || Group::start(on_host(cluster, "python3").arg("shards.py"));
+        let kept = |before: &[Owner], after: &[Owner]| {
+            before.iter().zip(after).filter(|(before, after)| before == after).count()
+        };
+
+        // A new worker gets only what the others have beyond their share.
+        let mut workers = vec![start()];
+        let mut owners = until_spread(cluster, &workers, 8);
+        for (share, staying) in [(4, 4), (3, 6)] {
+            workers.push(start());
+            let after = until_spread(cluster, &workers, share);
+            assert_eq!(kept(&owners, &after), staying, "{owners:?}, then {after:?}");
+            owners = after;
+        }
+
+        let done = |shard: usize| batches(&workers[owners[shard].0], shard, owners[shard].1);
+        let earlier = Vec::from_iter((0..8).map(done));
+        wait_until("each shard has had six more batches under the same token", || {
+            (0..8).all(|shard| done(shard) >= earlier[shard] + 6).then_some(())
+        });
+
+        // Only the two shards of a killed worker move.
+        workers.pop().unwrap().signal(Signal::KILL);
+        let after = until_spread(cluster, &workers, 4);
+        assert_eq!(kept(&owners, &after), 6, "{owners:?}, then {after:?}");
+
+        assert!(workers.pop().unwrap().terminate().success());
+        assert_eq!(kept(&after, &until_spread(cluster, &workers, 8)), 4);
+    });
+}
+
+#[test]
+fn database_refuses_a_leader_after_its_successor_has_written() {
+    const SCRIPT: &str = r#"
+import outbox, sqlite3, unittest
+def lead(me):
+    return billing.call("POST", f"/v1/lead/orders?for=1h&id={me}")["token"]
+def write(name, token, text, error=None):
+    with outbox.fenced(db, name, token):
+        db.execute("INSERT INTO sent VALUES (?)", [text])
+        if error: raise error
+raises = unittest.TestCase().assertRaises
+db = sqlite3.connect("shop.db")
+db.executescript(outbox.SCHEMA + "; CREATE TABLE sent (text TEXT)")
+
+old = lead("old")
+write("orders", old, "first")
+write("orders", old, "same token")
+billing.call("DELETE", "/v1/lead/orders?id=old")
+new = lead("new")
+raises(KeyError, write, "orders", new, "rolled back", KeyError())
+write("orders", new, "successor")
+raises(outbox.Replaced, write, "orders", old, "too late")
+write("mail/0", old, "other election")
+
+committed = [text for text, in sqlite3.connect("shop.db").execute("SELECT * FROM sent")]
+assert committed == ["first", "same token", "successor", "other election"], committed
+"#;
     check_recipe(SCRIPT);
 }
 
@@ -326,8 +404,8 @@ instances.announce('web1:80', Rounds(2, end_lease))
     check_recipe(SCRIPT);
 }
 
-#[test]
-fn tests_of_the_page_pass() {
+/// Runs a file of tests beside the page's files, and checks how many have passed.
+fn check_with_pytest(name: &str, text: Option<&str>, count: usize) {
     if !python::is_installed() {
         return;
     }
@@ -335,9 +413,41 @@ fn tests_of_the_page_pass() {
         return report_missing("pytest is not installed");
     }
     let cluster = start_host();
+    if let Some(text) = text {
+        fs::write(cluster.directory.path().join(name), text).unwrap();
+    }
     let mut pytest = on_host(&cluster, "python3");
-    pytest.args(["-m", "pytest", "-p", "quorumd.pytest_plugin", "test_stock.py"]);
-    run(pytest.env("QUORUMD", program("quorumd")));
+    pytest.args(["-m", "pytest", "-Werror", "-p", "quorumd.pytest_plugin", name]);
+    let said = run(pytest.env("QUORUMD", program("quorumd")));
+    assert!(said.contains(&format!(" {count} passed")), "{said}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn tests_of_the_page_pass() {
+    check_with_pytest("test_orders.py", None, 2);
+}
+
+#[test]
+fn fixture_has_an_agent_with_the_rule_of_the_test_and_long_tokens() {
+    const TEST: &str = r#"
+import pytest, quorumd, shards
+def test_rule(quorumd_agent):
+    assert quorumd.Client().socket == quorumd_agent.client.socket
+    quorumd_agent.client.put("key", "allowed")
+    quorumd_agent.set_rule(campaign=["mail/*"], max_rate=500)
+    with pytest.raises(quorumd.Forbidden):
+        quorumd_agent.client.get("key")
+    with quorumd_agent.client.candidate("mail/0") as candidate:
+        assert candidate.step(60, wait=60).token > 10**13
+        assert shards.share(0) == 8
+
+    with pytest.raises(quorumd.Problem, match="reed"):
+        quorumd_agent.set_rule(reed="key")
+    quorumd_agent.set_rule(read="key")
+    assert quorumd_agent.client.get("key").text == "allowed"
+"#;
+    check_with_pytest("test_rule.py", Some(TEST), 1);
 }
 
 #[test]

@@ -3,10 +3,12 @@
 use std::fs;
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
+use std::path::Path;
 
 use rustix::process::Signal;
+use serde_json::Value;
 
-use crate::support::harness::{Port, test_directory};
+use crate::support::harness::{Port, expect_ctl, test_directory};
 use crate::support::http::{post, read_answer};
 use crate::support::started::{Dev, ask, ask_until, output_of, runs, signal_process, start, until};
 
@@ -92,6 +94,73 @@ fn dev_serves_tcp_on_request_and_moves_its_port() {
         dev.process.signal(Signal::TERM);
         dev.process.until_ended();
     }
+}
+
+/// Returns the agent's entry in `cluster.json`.
+fn agent_of(home: &Path) -> Value {
+    let text = fs::read(home.join("cluster.json")).unwrap();
+    serde_json::from_slice::<Value>(&text).unwrap()["agent"].take()
+}
+
+fn token_of_a_lock(socket: &Path, name: &str) -> u64 {
+    let lock = post(socket, &format!("/v1/locks/{name}?for=1s"), "").expect(200).json();
+    lock["token"].as_u64().unwrap()
+}
+
+#[test]
+fn agent_has_long_tokens_and_keeps_its_edited_rule() {
+    let directory = test_directory();
+    let home = directory.path().join("c");
+    let socket = home.join("agent/quorumd.sock");
+    let status_of_put = |key| ask(&socket, "PUT", &format!("/v1/kv/{key}"), "").unwrap().status;
+
+    let mut dev = Dev::start(&home, &["--agent"]);
+    assert!(token_of_a_lock(&socket, "a") > 10_u64.pow(13));
+    assert_eq!(status_of_put("bank/a"), 201);
+    assert!(expect_ctl(&socket, 0, "status").contains("app1@dev, agent, ready"));
+    let export = format!("export QUORUMD_SOCKET={}\n", socket.display());
+    assert!(dev.process.said().contains(&export), "{}", dev.process.said());
+
+    let rule = agent_of(&home)["config"].as_str().unwrap().to_owned();
+    let edited = fs::read_to_string(&rule).unwrap().replace(r#"write: "*""#, r#"write: "shop/*""#);
+    fs::write(home.join("edited"), &edited).unwrap();
+    fs::rename(home.join("edited"), &rule).unwrap();
+    until("the edit is in force", || status_of_put("bank/a") == 403);
+
+    let pid = u32::try_from(agent_of(&home)["pid"].as_u64().unwrap()).unwrap();
+    dev.process.signal(Signal::KILL);
+    dev.process.until_ended();
+    until("nothing outlives dev", || !runs(pid) && (0..3).all(|node| !runs(dev.pid(node))));
+
+    // The directory keeps its agent, as it keeps its voters.
+    for arguments in [&["--agent"][..], &[]] {
+        let mut dev = Dev::start(&home, arguments);
+        assert_eq!(status_of_put("bank/a"), 403);
+        assert!(status_of_put("shop/a") < 300);
+        dev.process.signal(Signal::TERM);
+        assert_eq!(dev.process.until_ended().code(), Some(0), "{}", dev.process.said());
+        assert!(!socket.exists(), "the agent left its socket behind");
+    }
+    assert_eq!(fs::read_to_string(&rule).unwrap(), edited);
+
+    fs::write(&rule, edited.replace("keys: ", "# ")).unwrap();
+    let refused = output_of(&["dev", "--dir", home.to_str().unwrap()]);
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.status.code() == Some(2) && said.contains("add its key"), "{said}");
+}
+
+#[test]
+fn cluster_with_small_tokens_gets_long_ones_with_an_agent() {
+    let directory = test_directory();
+    let home = directory.path().join("c");
+    let mut dev = Dev::start(&home, &["--voters", "1"]);
+    assert!(agent_of(&home).is_null());
+    assert!(token_of_a_lock(&dev.socket(0), "a") < 100);
+    dev.process.signal(Signal::TERM);
+    dev.process.until_ended();
+
+    let _dev = Dev::start(&home, &["--agent"]);
+    assert!(token_of_a_lock(&home.join("agent/quorumd.sock"), "b") > 10_u64.pow(13));
 }
 
 /// The ports know a caller's groups, but not the mode of the socket.

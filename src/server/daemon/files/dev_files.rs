@@ -5,6 +5,7 @@
 //! DIR/plan.json         names and ports, chosen once
 //! DIR/ca/               the private CA
 //! DIR/<node>/           quorumd.yaml  tls/  data/  quorumd.sock  log
+//! DIR/agent/            see `dev_agent`
 //! DIR/cluster.json      exists while the cluster runs
 //! ```
 //!
@@ -24,13 +25,13 @@ use quorumd_support::os::{FileLock, random_u64, replace_file};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpSocket;
 
-use super::check;
+use super::{check, dev_agent};
 use crate::config::Config;
 use crate::daemon::process::exit::{ExitCode, Failure};
 use crate::pki::{Authority, Validity};
 
 /// The name of every developer's cluster.
-const CLUSTER: &str = "dev";
+pub(super) const CLUSTER: &str = "dev";
 /// The number of voters if the command line gives none.
 const VOTERS_DEFAULT: usize = 3;
 /// The largest number of learners: with all voters, the cluster has no more members than allowed.
@@ -67,6 +68,12 @@ impl DevNode {
     /// Returns the address of the loopback port, if the node has one.
     pub(crate) fn http(&self) -> Option<SocketAddr> {
         self.config.http.as_ref().map(|http| http.listen)
+    }
+
+    /// Returns all addresses on which the node listens.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> + use<> {
+        let config = &self.config;
+        [Some(config.listen), config.etcd, config.agents.listen, self.http()].into_iter().flatten()
     }
 
     /// Adds the loopback port to the node's configuration, or moves the one that was added before.
@@ -127,7 +134,7 @@ pub(crate) fn prepare(
 
     let directory = std::path::absolute(directory)
         .with_context(|| format!("cannot use the directory {}", directory.display()))?;
-    check_socket_length(&directory).map_err(usage)?;
+    check_socket_length(&directory, "n999").map_err(usage)?;
     make_directory(&directory)?;
     let lock = lock(&directory).map_err(|error| Failure::new(ExitCode::DataDirectory, error))?;
 
@@ -164,12 +171,23 @@ pub(crate) fn prepare(
     Ok(DevCluster { directory, nodes: prepared, learners: found.1, _lock: lock })
 }
 
-/// Returns true if the node belongs to a developer's cluster, whose revisions stay small. Anybody
-/// may call a cluster `dev`, so its data must also be where [`prepare`] has put it.
+/// Returns true if the node belongs to a developer's cluster.
 pub(crate) fn has_made(config: &Config) -> bool {
-    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_default();
-    let directory = data_dir.ancestors().nth(2);
-    config.cluster == CLUSTER && directory.is_some_and(|it| matches!(read_plan(it), Ok(Some(_))))
+    directory_of(config).is_some()
+}
+
+/// Returns true if revisions and tokens start at 1, which is easier to read in a first trial. An
+/// agent is for testing a program, which must be able to store the numbers of production.
+pub(crate) fn has_small_numbers(config: &Config) -> bool {
+    directory_of(config).is_some_and(|directory| !dev_agent::exists(&directory))
+}
+
+/// Anybody may call a cluster `dev`, so the node's data must also be where [`prepare`] has put it.
+fn directory_of(config: &Config) -> Option<PathBuf> {
+    let data_dir = std::path::absolute(&config.data_dir).ok()?;
+    let directory = data_dir.ancestors().nth(2)?;
+    let is_ours = config.cluster == CLUSTER && matches!(read_plan(directory), Ok(Some(_)));
+    is_ours.then(|| directory.to_owned())
 }
 
 fn prepare_node(
@@ -228,8 +246,8 @@ pub(super) fn config_text(plan: &Plan, name: &str) -> String {
     )
 }
 
-fn check_socket_length(directory: &Path) -> anyhow::Result<()> {
-    let longest = directory.join("n999/quorumd.sock").as_os_str().len();
+pub(super) fn check_socket_length(directory: &Path, folder: &str) -> anyhow::Result<()> {
+    let longest = directory.join(folder).join("quorumd.sock").as_os_str().len();
     // A socket's path has at most 108 bytes with the zero at its end (unix(7)).
     if longest > 107 {
         bail!(
@@ -308,7 +326,7 @@ fn node_name(number: usize) -> String {
     format!("n{number}")
 }
 
-fn authority(directory: &Path) -> anyhow::Result<Authority> {
+pub(super) fn authority(directory: &Path) -> anyhow::Result<Authority> {
     let path = directory.join("ca");
     if !path.exists() {
         create_directory_atomically(&path, |new| Ok(Authority::create(CLUSTER)?.save(new)?))?;
@@ -323,7 +341,7 @@ pub(crate) fn make_directory(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Creates the directory `path` complete or not at all: fills another directory, then renames it.
-fn create_directory_atomically(
+pub(super) fn create_directory_atomically(
     path: &Path,
     fill: impl Fn(&Path) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
@@ -342,7 +360,7 @@ pub(crate) fn write_atomically(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 /// Returns ports of the loopback address that no process listens on or has reserved.
-fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
+pub(super) fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     let mut rng = Rng::new(random_u64());
     let mut reserved_sockets = Vec::new();
     let mut ports = Vec::new();

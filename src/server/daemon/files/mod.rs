@@ -7,6 +7,7 @@ pub(super) mod access;
 pub(super) mod admission;
 pub(super) mod check;
 mod daemon_user;
+pub(super) mod dev_agent;
 pub(super) mod dev_files;
 #[cfg(test)]
 mod dev_files_test;
