@@ -4,6 +4,7 @@
 
 mod consumers;
 mod faults;
+mod go_package;
 mod languages;
 mod leaders;
 mod lock_and_config;

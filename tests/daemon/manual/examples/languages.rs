@@ -37,9 +37,11 @@ pub fn compile(cluster: &Cluster, classes: &[&str], language: &str) {
         run(javac.args(classes.iter().map(|class| source(class, "java"))).current_dir(built));
     } else if language == "go" {
         for class in classes {
+            let source = source(class, "go");
             let mut go = Command::new("go");
-            go.args(["build", "-ldflags=-s -w", "-o", class]).arg(source(class, "go"));
-            run(go.env("GOCACHE", built.join("cache")).current_dir(built));
+            go.args(["build", "-ldflags=-s -w", "-o"]).arg(built.join(class)).arg(&source);
+            // Go looks for the module of a program in the working directory.
+            run(go.env("GOCACHE", built.join("cache")).current_dir(source.parent().unwrap()));
         }
     }
 }
