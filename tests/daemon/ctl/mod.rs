@@ -9,6 +9,7 @@ pub mod habits;
 pub mod key_log;
 pub mod least_rights;
 mod looking;
+mod moves;
 pub mod odd_input;
 mod private_output;
 pub mod publish;

@@ -8,16 +8,17 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
+use quorumd_base::AgentName;
 use quorumd_client::messages::Move as MoveValue;
 use quorumd_client::{
     Bind, CandidateState, Client, Code, DurationText, GrantLeaseRequest, HexId, PutCondition,
-    PutOptions, ServiceId, ServiceState, ServiceView, WriteOptions,
+    PutOptions, ServiceId, ServiceKind, ServiceState, ServiceView, WriteOptions,
 };
 use quorumd_supervisor::candidate::requirement::move_key;
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
 use quorumd_supervisor::retry::unless_signalled;
 use quorumd_supervisor::signals::Signals;
-use quorumd_support::terminal::escaped;
+use quorumd_support::terminal::{escaped, print_note};
 use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::handover::{ABSENCE_MAX, Destination, Handover, Progress, state_line};
@@ -58,10 +59,16 @@ impl Move {
         if let Some(obstacle) = manage::obstacle(client, &view.id()).await? {
             return Err(Failure::new(CONDITION_FAILED, obstacle));
         }
-        let to = target(&view, self.to.as_deref()).map_err(|why| cannot_move(&view, &why))?;
+        let to = match target(&view, self.to.as_deref()) {
+            Ok(Some(to)) => to,
+            Ok(None) => return Err(cannot_move(&view, &why_no_standby(client, &view).await)),
+            Err(why) => return Err(cannot_move(&view, &why)),
+        };
         if view.hosts != [to.clone()] || view.state != ServiceState::Running {
             let signalled = unless_signalled(&mut signals, pending());
             view = move_to(client, &view, &to, self.wait, signalled).await?;
+        } else if waiting_hosts(client, &view).await.contains(&to) {
+            print_note(&escaped(format!("nothing was moved: {}", same_host(&to)).as_bytes()));
         }
         session.output.print(&view, format!("{name} runs on {to}"))?;
         Ok(SUCCESS)
@@ -141,8 +148,8 @@ fn cannot_move(view: &ServiceView, why: &str) -> Failure {
     Failure::new(CONDITION_FAILED, escaped(format!("cannot move {}: {why}", view.name).as_bytes()))
 }
 
-/// Returns the host to which the service can move.
-fn target(view: &ServiceView, wanted: Option<&str>) -> Result<String, String> {
+/// Returns the host to which the service can move, or `None` if it has no standby.
+fn target(view: &ServiceView, wanted: Option<&str>) -> Result<Option<String>, String> {
     use CandidateState::*;
     if view.state == ServiceState::Paused {
         return Err("it is paused: run `quorumctl resume` first".to_owned());
@@ -156,15 +163,51 @@ fn target(view: &ServiceView, wanted: Option<&str>) -> Result<String, String> {
         None => in_state(Standby).or(in_state(Following)),
     };
     match (found, wanted) {
-        (Some(it), _) if matches!(it.state, Standby | Starting | Running) => Ok(it.host.clone()),
+        (Some(it), _) if matches!(it.state, Standby | Starting | Running) => {
+            Ok(Some(it.host.clone()))
+        }
         (Some(it), _) if it.state == Following => Err(format!(
             "its host is set by `follows`, so move what it follows instead ({}: {})",
             it.host, it.detail
         )),
         (Some(it), _) => Err(state_line(it)),
         (None, Some(host)) => Err(format!("it is not set up on a member named {host}")),
-        (None, None) => Err(format!("it has no standby: see `quorumctl services {}`", view.name)),
+        (None, None) => Ok(None),
     }
+}
+
+/// A queue can have waiters that are no standbys for a move.
+async fn why_no_standby(client: &Client, view: &ServiceView) -> String {
+    let waiting = waiting_hosts(client, view).await;
+    let is_agent = |host: &str| AgentName::parse(host).is_some();
+    match view.hosts.first() {
+        Some(host) if waiting.contains(host) => {
+            format!("it has no standby on another host; {}", same_host(host))
+        }
+        Some(host) if !is_agent(host) && waiting.iter().any(|it| is_agent(it)) => format!(
+            "it has no standby on a member, and a move cannot go from a member to an agent. To \
+             hand over, stop the program that leads on {host}"
+        ),
+        _ => format!("it has no standby: see `quorumctl services {}`", view.name),
+    }
+}
+
+fn same_host(host: &str) -> String {
+    format!(
+        "another candidate waits on {host} itself, but a move chooses a host, not one of its \
+         candidates. To hand over, stop the program that leads"
+    )
+}
+
+/// Returns the host of each waiter. The list of services cannot tell, because it has one row for
+/// each host. This only improves a message, so an error counts as an empty queue.
+async fn waiting_hosts(client: &Client, view: &ServiceView) -> Vec<String> {
+    let Some(queue) = view.id().queue_name() else { return Vec::new() };
+    let waiters = match view.kind {
+        ServiceKind::Lock => client.lock_view(queue).await.map(|lock| lock.waiters),
+        _ => client.election(queue).await.map(|election| election.candidates),
+    };
+    waiters.unwrap_or_default().into_iter().filter_map(|waiter| waiter.node).collect()
 }
 
 async fn order(client: &Client, id: &ServiceId, to: &str, lease: HexId) -> Result<(), Failure> {
