@@ -57,6 +57,9 @@ pub struct AccessCheckAnswer {
     pub rule: Option<String>,
     /// The names of all rules that apply to the subject.
     pub applies: Vec<String>,
+    /// What those rules allow, without their conditions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rights: Vec<AccessRuleView>,
     /// The process that was checked.
     pub subject: AccessSubject,
 }

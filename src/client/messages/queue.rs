@@ -122,8 +122,9 @@ pub struct LeaseView {
     pub lease: HexId,
     /// Time to live in milliseconds: the lease expires if it is not renewed for so long.
     pub ttl_ms: u64,
-    /// Time in milliseconds until the lease expires if it is not renewed. Null if this node has
-    /// given no lease deadline, or if the deadline has passed.
+    /// Time in milliseconds until the lease expires if it is not renewed. Null if its service is
+    /// unmanaged. In lists, in local reads and without a Raft leader, it is also null unless this
+    /// node has given a lease deadline that has not passed.
     pub remaining_ms: Option<u64>,
     /// Time in milliseconds until the lease deadline, before which no other caller can acquire what
     /// the lease protects. 0 if the deadline has passed, null if this node has given none.
@@ -148,6 +149,9 @@ pub struct LeaseView {
     /// also sets it for a candidate that leads in steps.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timed: Option<Timed>,
+    /// True if an operator has taken the lease over, so that it is not renewed any more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub taken_over: bool,
 }
 
 impl LeaseView {
@@ -157,6 +161,7 @@ impl LeaseView {
             lease,
             ttl_ms,
             remaining_ms: None,
+            taken_over: false,
             valid_for_ms: None,
             bind,
             node: None,

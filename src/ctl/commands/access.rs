@@ -21,7 +21,7 @@ Examples:
   quorumctl access list
   quorumctl access check write app/limit --user web")]
 pub(crate) enum AccessCommand {
-    /// Check whether a user may use a key, lock or election, and print the rule that allows it
+    /// Check whether a user may use a key, lock or election, and print that user's rights
     Check(Check),
     /// List the access rules of this host
     #[command(after_help = "Examples:\n  quorumctl access list")]
@@ -188,7 +188,11 @@ fn verdict(question: &str, request: &AccessCheckRequest, response: &AccessCheckA
     } else {
         format!("user {uid} (groups: {groups}{})", place.unwrap_or_default())
     };
-    let about = listed(response.applies.clone());
+    let mut about = listed(response.applies.clone());
+    for rule in &response.rights {
+        let rights = Some(may(rule)).filter(|rights| !rights.is_empty());
+        about += &format!("\n  {}: {}", rule.name, rights.as_deref().unwrap_or("no rights"));
+    }
     match &response.rule {
         Some(rule) if !response.allowed => format!(
             "no: {who} may not {question}: the rule {rule} allows it, but {}\n\

@@ -4,13 +4,13 @@ use std::time::{Duration, SystemTime};
 
 use clap::{Args, Subcommand};
 use nix::unistd::User;
-use quorumd_base::AgentName;
+use quorumd_base::{AgentName, UNMANAGED_PREFIX};
 use quorumd_client::{
     Bind, DurationText, GrantLeaseRequest, HexId, LeaseMessage, LeaseState, LeaseView, ReadOptions,
     RevokeScope, TakeoverTarget,
 };
 use quorumd_supervisor::exit::{Failure, HOLD_LOST, SUCCESS, USAGE};
-use quorumd_support::os::millis_since_1970;
+use quorumd_support::os::{millis_since_1970, time_text};
 use quorumd_support::terminal::escaped;
 
 use super::access::{no_such_rule, uid_of_rule};
@@ -279,21 +279,32 @@ fn bind_name(bind: Bind) -> &'static str {
 
 fn page(view: &LeaseView, now_ms: u64) -> String {
     let timed = view.timed;
-    let granted_ms = timed.and_then(|it| it.ends_at_ms).map(|end| end.saturating_sub(now_ms));
+    let is_unmanaged = view.keys.iter().any(|key| key.0.starts_with(UNMANAGED_PREFIX.as_bytes()));
+    let time = |left| time_text(Duration::from_millis(now_ms.saturating_add(left)));
+    let expires = match view.remaining_ms {
+        Some(left) if view.taken_over => format!("{}, because it is being taken over", time(left)),
+        Some(left) => format!("{}, unless it is renewed", time(left)),
+        None if is_unmanaged => "not while its service is unmanaged".to_owned(),
+        None => "unknown, because the Raft leader has not told this member".to_owned(),
+    };
     let known = |millis: Option<u64>| {
         millis.map_or_else(|| "unknown".to_owned(), |millis| format!("{millis} ms"))
     };
     let mut lines = vec![
         format!("lease: {}", view.lease),
         format!("ttl: {} ms", view.ttl_ms),
-        format!("remaining: {}", known(view.remaining_ms.or(granted_ms))),
-        format!("valid for: {}", known(view.valid_for_ms)),
+        format!("remaining: {}", known(view.remaining_ms)),
+        format!("expires: {expires}"),
+    ];
+    // Only the member through which the lease is renewed has a lease deadline.
+    lines.extend(view.valid_for_ms.map(|millis| format!("valid for: {millis} ms")));
+    lines.extend([
         format!("bind: {}", bind_name(view.bind)),
         format!("node: {}", view.node.as_deref().unwrap_or("?")),
         format!("pid: {}", view.pid.map_or_else(|| "?".to_owned(), |pid| pid.to_string())),
         format!("uid: {}", view.uid),
         format!("info: {}", escaped(view.info.as_bytes())),
-    ];
+    ]);
     lines.extend(timed.map(|timed| format!("lock: {}", timed_text(timed))));
     lines.extend(view.keys.iter().map(|key| format!("key: {}", escaped(&key.0))));
     lines.join("\n")
@@ -324,13 +335,15 @@ mod tests {
     #[test]
     fn a_lease_is_shown_on_a_page_and_in_a_table() {
         let view: LeaseView = serde_json::from_str(
-            r#"{"lease":"1f","ttl_ms":10000,"remaining_ms":null,"valid_for_ms":900,
+            r#"{"lease":"1f","ttl_ms":10000,"remaining_ms":2000,"valid_for_ms":900,
                 "bind":"none","node":"n1","pid":7,"uid":0,
                 "info":"x","keys":[{"key":"a"}]}"#,
         )
         .unwrap();
         let text = page(&view, 0);
-        assert!(text.contains("remaining: unknown\nvalid for: 900 ms\nbind: none"), "{text}");
+        let times = "remaining: 2000 ms\nexpires: 1970-01-01T00:00:02Z, unless it is renewed\n\
+                     valid for: 900 ms\nbind: none";
+        assert!(text.contains(times), "{text}");
         assert!(text.ends_with("info: x\nkey: a"), "{text}");
         let text = list_table(&[view]);
         assert_eq!(

@@ -318,6 +318,14 @@ impl AccessRules {
         }
     }
 
+    /// Returns the rules that match the subject.
+    pub fn rules_for<'a>(
+        &'a self,
+        subject: &'a Subject,
+    ) -> impl Iterator<Item = &'a AccessRuleOptions> {
+        self.matching_rules(subject).map(|rule| &rule.options)
+    }
+
     /// Returns true if a rule matches the subject, whatever the rule allows.
     pub fn has_rule_for(&self, subject: &Subject) -> bool {
         self.matching_rules(subject).next().is_some()
@@ -553,12 +561,15 @@ pub(super) fn matches_glob(pattern: &[u8], text: &[u8]) -> bool {
     pattern[at..].iter().all(|letter| *letter == b'*')
 }
 
+const CAMPAIGN: &str = "campaign for";
+const LOCK: &str = "lock";
+
 fn what(wanted: &RequiredRight) -> &'static str {
     match wanted {
         RequiredRight::Admin => "administer the cluster",
-        RequiredRight::Campaign(_) => "campaign for",
+        RequiredRight::Campaign(_) => CAMPAIGN,
         RequiredRight::Lease => "use leases",
-        RequiredRight::Lock(_) => "lock",
+        RequiredRight::Lock(_) => LOCK,
         RequiredRight::Read(KeyRange::Key(_)) => "read",
         RequiredRight::Read(KeyRange::Prefix(_)) => "read all keys that begin with",
         RequiredRight::Write(KeyRange::Key(_)) => "write",
@@ -583,6 +594,14 @@ fn name(wanted: &RequiredRight) -> Option<String> {
         shown.push('…');
     }
     Some(shown)
+}
+
+impl Denied {
+    /// Returns what a warning may say of the name. The name of a key can be a secret.
+    pub(super) fn public_name(&self) -> Option<&str> {
+        let name = self.name.as_deref()?;
+        Some(if matches!(self.what, CAMPAIGN | LOCK) { name } else { "(not logged)" })
+    }
 }
 
 impl fmt::Display for Denied {

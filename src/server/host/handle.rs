@@ -99,11 +99,12 @@ impl Host {
         self.shared.usage.0.get().map(|count| count()).unwrap_or_default()
     }
 
-    /// Logs that a caller was refused. The names of keys and locks appear only at level `debug`.
-    pub fn log_refusal(&self, denied: &Denied, pid: Option<u32>) {
+    /// Logs that a caller was refused. The names of keys appear only at level `debug`.
+    pub fn log_refusal(&self, denied: &Denied, pid: Option<u32>, agent: Option<&str>) {
         let Denied { uid, what, name, rule } = denied;
-        log::debug!(uid, pid, what, name, rule, "a caller was refused");
-        log::warn!(uid, pid, what, rule, "the access rules refused a request");
+        let object = denied.public_name();
+        log::debug!(agent, uid, pid, what, name, rule, "a caller was refused");
+        log::warn!(agent, uid, pid, what, object, rule, "the access rules refused a request");
     }
 }
 

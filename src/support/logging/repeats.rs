@@ -115,8 +115,9 @@ impl Visit for Line {
             "message" => write!(self.text, "{value:?}"),
             name => write!(self.text, " {name}={value:?}"),
         };
-        // A script sends each of its requests from a new process.
-        if field.name() != "pid" {
+        // A script sends each of its requests from a new process, and a program that is refused
+        // may use a new name each time.
+        if !matches!(field.name(), "object" | "pid") {
             self.text[start..].hash(&mut self.identity);
         }
     }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::port::{STEP, one_voter};
 use crate::support::agents::ALL;
 use crate::support::harness::expect_ctl;
-use crate::support::http::post;
+use crate::support::http::{get, post};
 
 const SHOP_UID: &str = "4175025107";
 
@@ -53,6 +53,19 @@ fn operators_see_a_rule_by_its_name_and_can_check_its_rights() {
     ctl(0, "access check write a");
     assert!(check(4, "write a").contains("reserved"));
     shop.ask("PUT /v1/kv/a", &[], "2").expect(403);
+}
+
+#[test]
+fn a_caller_behind_an_agent_sees_the_rights_of_its_own_rule_only() {
+    let agents = one_voter(&[("shop", "read: a, campaign: 'shop/*'"), ("bank", "read: 'vault/*'")]);
+    let agent = agents.agent("shop", "pod");
+    let said = expect_ctl(&agent.socket, 4, "access check campaign relay");
+    assert!(said.contains("\n  @shop: read a; campaign shop/*\n"), "{said}");
+
+    let check = post(&agent.socket, "/v1/access/check", r#"{"right":"admin"}"#).expect(200).json();
+    let own = json!({"name": "@shop", "read": ["a"], "campaign": ["shop/*"], "admin": false});
+    assert_eq!(check["rights"], json!([own]));
+    assert!(get(&agent.socket, "/v1/access").expect(403).text().contains("access check"));
 }
 
 #[test]

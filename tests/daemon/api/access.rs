@@ -419,6 +419,8 @@ fn callers_can_check_their_own_rights() {
     let (status, answer) = web.ask(socket, line, r#"{"right":"write","name":"app/x"}"#);
     assert_eq!((status, &answer["allowed"], &answer["rule"]), (200, &json!(true), &json!("web")));
     assert_eq!(answer["subject"]["uid"], WEB);
+    let [own] = &answer["rights"].as_array().unwrap()[..] else { panic!("{answer}") };
+    assert!(own["name"] == "web" && own["write"].is_array() && own["uids"].is_null(), "{own}");
     let (status, _) = web.ask(socket, line, r#"{"right":"admin","uid":0}"#);
     assert_eq!((status, web.ask(socket, "GET /v1/access", "").0), (403, 403));
     let odd = r#"{"right":"write","name":"x","extra":1}"#;

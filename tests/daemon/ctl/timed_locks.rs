@@ -72,6 +72,37 @@ fn every_host_shows_when_a_timed_lock_ends() {
 }
 
 #[test]
+fn every_host_shows_when_the_lease_of_a_dead_host_expires() {
+    let mut cluster = Cluster::start();
+    let dead = (cluster.leader() + 1) % 3;
+    post(cluster.socket(dead), "/v1/lead/e?for=1h&ttl=2h&id=a", "").expect(200);
+    post(cluster.socket(dead), &format!("{LOCK}?for=1h"), "").expect(200);
+    let plain = post(cluster.socket(dead), "/v1/leases", r#"{"ttl":"2h"}"#).expect(201).json();
+    let leader = cluster.nodes[dead].get("/v1/elections/e").json()["leader"].take();
+    let holder = cluster.nodes[dead].get(LOCK).json()["holders"][0].take();
+    cluster.nodes[dead].kill();
+
+    for lease in [plain, leader, holder] {
+        let lease = lease["lease"].as_str().unwrap();
+        for node in cluster.others(dead) {
+            let view = || cluster.nodes[node].get(&format!("/v1/leases/{lease}")).json();
+            let first = wait_until("the time is known", || view()["remaining_ms"].as_u64());
+            let ttl = view()["ttl_ms"].as_u64().unwrap();
+            assert!((ttl - 600_000..=ttl + 1).contains(&first), "{first} of {ttl}");
+            wait_until("it runs down", || view()["remaining_ms"].as_u64().filter(|it| *it < first));
+
+            let (_, page, _) = ctl(cluster.socket(node), &["lease", "get", lease]);
+            assert!(page.contains("unless it is renewed") && !page.contains("unknown"), "{page}");
+        }
+
+        let node = &cluster.nodes[cluster.others(dead)[0]];
+        post(&node.admin_socket(), &format!("/v1/takeover?lease={lease}"), "").expect(200);
+        let (_, page, _) = ctl(&node.socket, &["lease", "get", lease]);
+        assert!(page.contains("because it is being taken over"), "{page}");
+    }
+}
+
+#[test]
 fn the_history_says_that_a_timed_lock_has_ended_on_time() {
     let cluster = Cluster::start();
     // On a starved machine, a lease can really expire before its daemon ends the lock.

@@ -130,6 +130,7 @@ impl Offer {
 
 fn closed(route: &Route) -> ApiError {
     let alternative = match route.pattern.split('/').nth(2) {
+        Some("access") => "`quorumctl access check read KEY` shows the rights of this agent",
         Some("leases") => "renew the lease with keepalives, or use a lock with \"for\" and \"pid\"",
         Some("addresses" | "management" | "services") => {
             "services and virtual IPs run on a member; here, use `quorumctl elect` or /v1/lead"

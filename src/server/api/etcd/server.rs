@@ -173,7 +173,8 @@ async fn admit(call: &Call) -> Result<(), Fault> {
     }
     let uid = call.client.caller.uid;
     let what = "use the port for etcd";
-    call.context.services.host.log_refusal(&Denied { uid, what, name: None, rule: None }, None);
+    let denied = Denied { uid, what, name: None, rule: None };
+    call.context.services.host.log_refusal(&denied, None, None);
     // `etcdctl endpoint health` takes the usual refusal as a sign of a quorum.
     Err(if call.has_leader() { PERMISSION_DENIED } else { NO_LEADER })
 }

@@ -17,26 +17,40 @@ use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
 use crate::sidecar::http::room::in_turn;
 
+/// The longest wait for the remaining time, from a leader that has just confirmed the read.
+const LEADER_PATIENCE: Span = Span::from_secs(2);
+
 /// `GET /v1/leases/{id}`
 pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let lease = request.lease()?;
     let params = request.params(&["consistency", "min_revision"])?;
     context.permit(&request.subject, vec![RequiredRight::Lease])?;
-    context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
+    let (freshness, timeout, started) = (params.consistency()?, params.timeout()?, Clock.instant());
+    context.wait_until_fresh(freshness, timeout).await?;
     let keys = context.node.view().machine.lease(lease).map_or(0, |lease| lease.keys.len());
-    let _turn = context.scan_turn(Extent::Entries(keys), params.timeout()?).await?;
+    let turn = context.scan_turn(Extent::Entries(keys), timeout).await?;
 
     let status = context.node.status();
     let promise = context.node.promise_for_holder(lease);
-    let (response, store_version) = {
+    let (mut response, is_pinned, store_version) = {
         let view = context.node.view();
         let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
         context.permit_lease(&request.subject, lease.uid)?;
         let keys = context.visible_keys(&request.subject, lease).into_iter().map(KeyName).collect();
         let mut response = lease_view(&view.machine, lease, promise, &status);
         response.keys = keys;
-        (response, StoreVersion::of(&view))
+        (response, view.machine.is_pinned(lease.id), StoreVersion::of(&view))
     };
+    drop(turn);
+
+    if is_pinned {
+        response.remaining_ms = None;
+    } else if response.remaining_ms.is_none() && !freshness.local {
+        // Only the leader sees the renewals of all hosts. Without it, the rest is still of use.
+        let timeout = timeout.less(Clock.instant().since(started)).min(LEADER_PATIENCE);
+        let left = context.node.lease_time(lease, timeout).await;
+        response.remaining_ms = left.ok().flatten().map(|left| left.as_millis());
+    }
     Ok(json(StatusCode::OK, &response, store_version))
 }
 
@@ -94,6 +108,7 @@ fn lease_view(
     view.pid = lease.pid;
     view.info.clone_from(&lease.info);
     view.timed = timed_view(lease);
+    view.taken_over = lease.is_taken_over();
     view
 }
 

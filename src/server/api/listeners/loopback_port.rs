@@ -54,6 +54,6 @@ async fn admit(context: &Context, subject: Arc<Subject>) -> Result<(), Denied> {
     }
 
     let denied = Denied { uid, what: "use the loopback port", name: None, rule: None };
-    host.log_refusal(&denied, None);
+    host.log_refusal(&denied, None, None);
     Err(denied)
 }

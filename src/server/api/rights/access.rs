@@ -54,6 +54,13 @@ fn rule_view(rule: &AccessRuleOptions) -> AccessRuleView {
     }
 }
 
+/// Leaves out the conditions, which can tell who else has these rights.
+fn rights_view((rule, name): (&AccessRuleOptions, &String)) -> AccessRuleView {
+    let AccessRuleView { read, write, lock, campaign, admin, .. } = rule_view(rule);
+    let name = name.clone();
+    AccessRuleView { name, read, write, lock, campaign, admin, ..AccessRuleView::default() }
+}
+
 /// `POST /v1/access/check`: any caller may check itself. Only administrators may check others.
 pub(crate) async fn check(context: &Context, request: ApiRequest) -> ApiResult {
     request.refuse_params()?;
@@ -81,11 +88,13 @@ pub(crate) async fn check(context: &Context, request: ApiRequest) -> ApiResult {
             *name = AgentName::of_rule(name).to_string();
         }
     }
+    let rights = rules.rules_for(subject).zip(&decision.applies).map(rights_view).collect();
     let facts = subject.facts();
     let response = AccessCheckAnswer {
         allowed: decision.allowed_by.is_some() && reservation::is_free(context, &wanted),
         rule: decision.allowed_by,
         applies: decision.applies,
+        rights,
         subject: AccessSubject {
             uid: subject.uid(),
             gids: facts.groups.iter().copied().collect(),

@@ -136,7 +136,8 @@ impl Context {
     }
 
     fn denied(&self, subject: &Subject, denied: Denied) -> ApiError {
-        self.services.host.log_refusal(&denied, subject.pid());
+        let agent = self.agent.as_ref().map(|agent| agent.name.as_str());
+        self.services.host.log_refusal(&denied, subject.pid(), agent);
         denied.into()
     }
 

@@ -36,6 +36,8 @@ fn the_work_and_its_token_outlast_the_supervisor() {
     let token = leader()["token"].take();
 
     unmanage(&site);
+    let lease = site.expect(0, &format!("lease get {}", leader()["lease"].as_str().unwrap()));
+    assert!(lease.contains("expires: not while its service is unmanaged"), "{lease}");
     site.sicken("n1");
     let takeover = format!("elect service/db --resign {token} --yes");
     let reboot = "reboot begin --wait 0s";

@@ -270,6 +270,7 @@ class AccessCheckAnswer:
     allowed: bool
     rule: str | None = None
     applies: list[str] = field(default_factory=list)
+    rights: list[AccessRuleView] = field(default_factory=list)
     subject: AccessSubject
 
     def __bool__(self) -> bool:

@@ -258,6 +258,7 @@ class LeaseView:
     info: str = ""
     keys: list[KeyName] = field(default_factory=list)
     timed: Timed | None = None
+    taken_over: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
