@@ -208,6 +208,20 @@ groups:
           summary: "{{ $labels.kind }}/{{ $labels.service }} is not running on any host"
           runbook: docs/troubleshooting.md#quorumdservicedown
 
+      # A leader that a rollout has killed raises no alert, unless its lease is very long.
+      # Covers holder_unreachable.
+      - alert: QuorumdHolderUnreachable
+        expr: >-
+          count by (job) (max by (job, kind, service)
+          (quorumd_service_problem{problem="unreachable"} and on (job, instance) quorumd_ready == 1)
+          and max by (job, kind, service)
+          (quorumd_service_problem{problem="unreachable"} offset 4m))
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $value }} services or jobs wait for the lease of an unreachable host"
+          runbook: docs/troubleshooting.md#quorumdholderunreachable
+
       # Covers service_no_standby.
       - alert: QuorumdServiceNoStandby
         expr: >-
@@ -298,7 +312,7 @@ groups:
         expr: >-
           count by (job, code) (quorumd_problems{
           code!~"address_conflict|behind|ca_expires|certificate_expires|connections_nearly_full",
-          code!~"agent_ca_outdated|agent_limit|agent_rules_differ",
+          code!~"agent_ca_outdated|agent_limit|agent_rules_differ|holder_unreachable",
           code!~"disk_full|disk_slow|idempotency_nearly_full|leases_nearly_full",
           code!~"cluster_replaced|history_lost|service_stopped|split_brain|split_cluster",
           code!~"limit_nearly_reached|no_leader|not_ready|queue_nearly_full|reboot_overdue",

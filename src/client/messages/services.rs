@@ -5,7 +5,7 @@ use std::fmt;
 use quorumd_base::age_ms;
 use serde::{Deserialize, Serialize};
 
-use super::{EndReason, PastHolder, Remark};
+use super::{EndReason, PastHolder, Remark, Unreachable};
 
 /// Everything that should run in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +96,8 @@ pub enum ServiceState {
     Interrupted,
     /// A job should have run again by now.
     Overdue,
-    /// This node receives no changes and so cannot know, or this program does not know the value.
+    /// Its host is unreachable, this node receives no changes, or this program does not know the
+    /// value.
     #[serde(other)]
     Unknown,
 }
@@ -130,6 +131,8 @@ pub enum ServiceProblemCode {
     Interrupted,
     /// A job is overdue.
     Overdue,
+    /// The cluster cannot reach a host that runs it, and the lease of that host has not ended yet.
+    Unreachable,
     /// A value that this program does not know.
     #[serde(other)]
     Unknown,
@@ -147,6 +150,9 @@ pub struct CandidateView {
     pub detail: String,
     /// The last failure of the service on this host. Null if there was none.
     pub failure: Option<ServiceFailure>,
+    /// Present if it holds the lock or leads the election, and the cluster cannot reach it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreachable: Option<Unreachable>,
 }
 
 /// What a host does about a service.
@@ -174,7 +180,7 @@ pub enum CandidateState {
     Drained,
     /// It should be a standby, but is not in the queue: the host or its supervisor is down.
     Absent,
-    /// This node receives no changes and so cannot know, or this program does not know the value.
+    /// It is unreachable, this node receives no changes, or this program does not know the value.
     #[serde(other)]
     Unknown,
 }

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use quorumd_base::AgentName;
-use quorumd_client::messages::{AgentKeyView, AgentView, AgentsAnswer};
+use quorumd_base::{AGENT_PREFIX, AgentName};
+use quorumd_client::messages::{AgentKeyView, AgentView, AgentsAnswer, DisconnectedAgent};
+use quorumd_client::{Client, ListOptions, ReadOptions};
 use quorumd_supervisor::exit::{Failure, NOT_FOUND, SUCCESS};
+use quorumd_support::os::time_text;
 use quorumd_support::terminal::escaped;
 
 use crate::dashboard::overview::age;
@@ -25,7 +27,8 @@ Examples:
   quorumctl agents @shop
   quorumctl agents web1@shop --output json")]
 pub(crate) struct Agents {
-    /// Show only @RULE, HOST or HOST@RULE; exit with status 3 if nothing matches
+    /// Show only @RULE, HOST or HOST@RULE; exit with status 3 if no key and no connected agent
+    /// matches
     name: Option<String>,
 }
 
@@ -38,8 +41,7 @@ impl Agents {
             // A member that has not responded may have a match.
             let is_complete = all.members.iter().all(|member| member.error.is_none());
             if is_complete && all.agents.is_empty() && all.keys.is_empty() {
-                let message =
-                    format!("no agent or key matches {name:?}: give @RULE, HOST or HOST@RULE");
+                let message = why_unlisted(&session.client, name, &all.disconnected).await;
                 return Err(Failure::new(NOT_FOUND, message));
             }
         }
@@ -48,15 +50,60 @@ impl Agents {
     }
 }
 
+/// Tells an agent that has gone from a name that the cluster has never seen.
+async fn why_unlisted(client: &Client, name: &str, with_leases: &[DisconnectedAgent]) -> String {
+    if !with_leases.is_empty() {
+        return Vec::from_iter(with_leases.iter().map(disconnected_line)).join("; ");
+    }
+
+    // The store has the name of each agent that has written to it.
+    let options = ListOptions { read: ReadOptions::local(), ..ListOptions::default() };
+    let records = match client.list_all_with(AGENT_PREFIX, options).await {
+        Ok(records) => records,
+        Err(error) => {
+            return format!(
+                "no connected agent matches {name:?}, and earlier ones are unknown: {error}"
+            );
+        }
+    };
+    let mut known = records.iter().filter_map(|it| str::from_utf8(it.value.as_ref()?).ok());
+    let is_meant = |known: &&str| *known == name || known.split('@').next() == Some(name);
+    match known.find(is_meant) {
+        Some(known) => format!(
+            "{} is disconnected: it has used this cluster, and has no leases left",
+            escaped(known.as_bytes())
+        ),
+        None => format!(
+            "no agent or key matches {name:?}, and the cluster remembers no write by such an \
+             agent: give @RULE, HOST or HOST@RULE"
+        ),
+    }
+}
+
+fn disconnected_line(agent: &DisconnectedAgent) -> String {
+    let name = AgentName { host: Some(&agent.host), rule: &agent.rule };
+    let leases = match agent.leases {
+        1 => "1 lease".to_owned(),
+        count => format!("{count} leases"),
+    };
+    let end = agent.held_until_ms.map(|at_ms| {
+        format!(", and its locks and elections end by {}", time_text(Duration::from_millis(at_ms)))
+    });
+    let line = format!("{name} is disconnected: it still has {leases}{}", end.unwrap_or_default());
+    escaped(line.as_bytes())
+}
+
 /// Keeps the agents and keys of a rule, or those of a host.
 fn select(all: &mut AgentsAnswer, name: &str) {
     let agent = AgentName::parse(name);
     if let Some(AgentName { rule, .. }) = agent {
         all.agents.retain(|agent| agent.rule == rule);
+        all.disconnected.retain(|agent| agent.rule == rule);
         all.keys.retain(|key| key.rule == rule);
     }
     if let Some(host) = agent.map_or(Some(name), |agent| agent.host) {
         all.agents.retain(|agent| agent.host.as_deref() == Some(host));
+        all.disconnected.retain(|agent| agent.host == host);
         let used = BTreeSet::from_iter(all.agents.iter().map(|agent| &agent.key));
         all.keys.retain(|key| used.contains(&key.key));
     }
@@ -83,7 +130,10 @@ fn page(all: &AgentsAnswer) -> String {
         parts.push(escaped_table(head, all.keys.iter().map(|key| key_row(key, all))));
     }
 
-    let mut notes = Vec::new();
+    let mut notes = Vec::from_iter(all.disconnected.iter().map(disconnected_line));
+    if !notes.is_empty() && all.members.iter().any(|member| member.error.is_some()) {
+        notes.push("these agents may be connected to a member that did not respond".to_owned());
+    }
     let outdated = all.agents.iter().filter(|agent| agent.outdated_ca).count();
     if outdated > 0 {
         notes.push(format!(

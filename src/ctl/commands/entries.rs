@@ -5,17 +5,15 @@ use std::time::Duration;
 use quorumd_client::Place;
 use quorumd_support::os::time_text;
 
-/// Returns the line of an entry, and a second one with its time.
+/// Returns the line of an entry, a second one with its time, and a third with any warning.
 ///
 /// Scripts cut the first line by its columns and from its end, where a value or a description is.
 /// So nothing can be added to it.
 pub(super) fn entry_lines(role: &str, line: &str, entry: &Place) -> String {
     let since = entry.since_ms.map(|at_ms| format!("since {}", time(at_ms)));
     let joined = entry.joined_ms.map(|at_ms| format!("joined {}", time(at_ms)));
-    match since.or(joined) {
-        None => format!("  {role}: {line}"),
-        Some(time) => format!("  {role}: {line}\n    {time}"),
-    }
+    let further = since.or(joined).into_iter().chain(entry.warning());
+    further.fold(format!("  {role}: {line}"), |lines, next| format!("{lines}\n    {next}"))
 }
 
 /// Formats a time as `date --utc --rfc-3339=seconds` does. It has no letters, which a search of

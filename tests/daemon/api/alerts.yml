@@ -386,3 +386,26 @@ tests:
             exp_annotations:
               summary: Agents cannot connect, because their tokens name another CA
               runbook: docs/troubleshooting.md#quorumdagentcaoutdated
+
+  - name: a rollout kills one leader after the other, and later two holders stay unreachable
+    interval: 15s
+    input_series:
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: 1+0x120
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="a",problem="unreachable"}'
+        values: 1+0x11 stale _x47 1+0x39 stale
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="b",problem="unreachable"}'
+        values: _x10 1+0x11 stale _x37 1+0x39 stale
+      - series: 'quorumd_problems{job="quorumd",instance="q1",code="holder_unreachable"}'
+        values: 1+0x21 stale _x37 2+0x39 stale
+    promql_expr_test:
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 19m
+        exp_samples: []
+      - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples:
+          - {labels: '{alertname="QuorumdHolderUnreachable",severity="ticket"}', value: 1}
+      - expr: *tickets
+        eval_time: 26m
+        exp_samples: []

@@ -119,6 +119,9 @@ codes! {
         "etcd clients cannot write";
     HistoryLost = "history_lost", Critical, Any, "quorumctl status --cluster",
         "acknowledged writes are missing from the cluster, and fencing tokens may be issued twice";
+    HolderUnreachable = "holder_unreachable", Warning, Any, "quorumctl services NAME",
+        "the work may have stopped, and no standby takes over before the lease ends; check that \
+         host, and see \"A lock is stuck\" in docs/troubleshooting.md";
     IdempotencyNearlyFull = "idempotency_nearly_full", Warning, Any, "ps -f -u USER",
         "at the limit, that user's writes fail; slow its programs down";
     KeyExposed = "key_exposed", Warning, There, "quorumd check",

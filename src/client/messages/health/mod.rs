@@ -4,15 +4,19 @@
 //! `doctor`, `top` and `ui`. Both pass it responses of the API.
 
 mod code;
+mod groups;
 mod platform;
+
+use std::collections::BTreeMap;
 
 use serde::Serialize;
 
 pub use self::code::{HealthCode, Kind, RunOn, Severity};
+pub use self::groups::{about_services, grouped, names};
 pub use self::platform::Platform;
 use super::{
     CandidateState, HealthNote, Remark, ServiceId, ServiceProblemCode, ServiceState, ServiceView,
-    StatusAnswer,
+    StatusAnswer, Unreachable,
 };
 
 /// A disk is slow if its last write took at least this time. Disks of servers take a few
@@ -40,6 +44,9 @@ pub struct HealthProblem {
     pub remedy: String,
     /// What else is wrong because of this cause.
     pub symptoms: Vec<HealthNote>,
+    /// What the problems of several services have in common if they are one.
+    #[serde(skip)]
+    cause: String,
 }
 
 /// Returns the problems of a node and of these services, the most severe first.
@@ -66,16 +73,21 @@ pub fn problems(status: &StatusAnswer, services: &[ServiceView]) -> Vec<HealthPr
         problems.push(HealthProblem::of_host(&HealthCode::DiskSlow.note(detail)));
     }
 
+    let mut exposed = BTreeMap::<usize, Vec<HealthProblem>>::new();
     for view in services {
-        let is_cause = |it: &&mut HealthProblem| {
+        let is_cause = |it: &HealthProblem| {
             it.code == HealthCode::PeerUnreachable
                 && Remark::peer_of(&it.detail).is_some_and(|host| view.lacks_standby_on(host))
         };
-        match (of_service(view), problems.iter_mut().find(is_cause)) {
-            (Some(problem), Some(cause)) => cause.symptoms.push(problem.code.note(problem.detail)),
+        match (of_service(view), problems.iter().position(is_cause)) {
+            (Some(problem), Some(cause)) => exposed.entry(cause).or_default().push(problem),
             (problem, _) => problems.extend(problem),
         }
         problems.extend(flapping(view, status.time_ms));
+    }
+    for (cause, symptoms) in exposed {
+        let symptoms = grouped(symptoms).into_iter().map(|it| it.code.note(it.detail));
+        problems[cause].symptoms.extend(symptoms);
     }
     problems.sort_by_key(|problem| problem.severity);
     problems
@@ -91,6 +103,7 @@ fn of_service(view: &ServiceView) -> Option<HealthProblem> {
         ServiceProblemCode::Down => HealthCode::ServiceDown,
         ServiceProblemCode::NoStandby => HealthCode::ServiceNoStandby,
         ServiceProblemCode::AddressConflict => HealthCode::AddressConflict,
+        ServiceProblemCode::Unreachable => HealthCode::HolderUnreachable,
         ServiceProblemCode::Failed if view.is_unmanaged() => HealthCode::ServiceUnmanaged,
         ServiceProblemCode::Failed if view.kind.fails_over() => HealthCode::ServiceOutdated,
         _ => HealthCode::WorkNotDone,
@@ -98,6 +111,10 @@ fn of_service(view: &ServiceView) -> Option<HealthProblem> {
     let mut problem = HealthProblem::of_service(code, &view.id(), &problem.detail);
     if view.state == ServiceState::Down && !view.standbys.is_empty() {
         problem.reason = STANDBY_IS_READY;
+    }
+    // The leases of one host end at different times.
+    if let (HealthCode::HolderUnreachable, Some((host, _))) = (code, view.unreachable_holder()) {
+        host.clone_into(&mut problem.cause);
     }
     Some(problem)
 }
@@ -110,7 +127,11 @@ fn flapping(view: &ServiceView, now_ms: u64) -> Option<HealthProblem> {
             "it has failed over {count} times in the last hour: `quorumctl services {}` shows why",
             id.shell_word()
         );
-        HealthProblem::of_service(HealthCode::ServiceFlapping, &id, &detail)
+        let last_host = view.failovers().next().and_then(|past| past.node.as_deref());
+        HealthProblem {
+            cause: format!("{count} {last_host:?}"),
+            ..HealthProblem::of_service(HealthCode::ServiceFlapping, &id, &detail)
+        }
     })
 }
 
@@ -123,12 +144,14 @@ impl HealthProblem {
             _ => remedy.to_owned(),
         };
         let detail = note.detail.clone();
-        Self { code, severity, service: None, detail, reason, remedy, symptoms: Vec::new() }
+        let (symptoms, cause) = (Vec::new(), String::new());
+        Self { code, severity, service: None, detail, reason, remedy, symptoms, cause }
     }
 
     fn of_service(code: HealthCode, id: &ServiceId, detail: &str) -> Self {
         Self {
             service: Some(id.to_string()),
+            cause: detail.to_owned(),
             remedy: code.kind().remedy.replace("NAME", &id.shell_word()),
             ..Self::of_host(&code.note(format!("{id}: {detail}")))
         }
@@ -140,7 +163,14 @@ impl ServiceView {
     #[doc(hidden)]
     pub fn stopped_here(&self) -> Option<&str> {
         let own = self.candidates.iter().find(|it| it.state == CandidateState::Unfit)?;
-        (self.state == ServiceState::Unknown).then_some(own.detail.as_str())
+        let is_outdated = self.state == ServiceState::Unknown && self.problem.is_none();
+        is_outdated.then_some(own.detail.as_str())
+    }
+
+    /// Returns the first of its holders that the cluster cannot reach.
+    #[doc(hidden)]
+    pub fn unreachable_holder(&self) -> Option<(&str, Unreachable)> {
+        self.candidates.iter().find_map(|it| Some((it.host.as_str(), it.unreachable?)))
     }
 
     /// Returns true if the problem of this service would end with the return of `host`.

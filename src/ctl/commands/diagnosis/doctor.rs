@@ -98,7 +98,7 @@ impl Doctor {
         let findings = Vec::from_iter(findings.map(|it| it.on(platform)));
         let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
         let text = page(&findings);
-        let mut notes = notes::collect(&session.client, &facts.services).await;
+        let mut notes = notes::collect(&session.client, &facts).await;
         notes.extend(notes::notices(&facts));
         notes.extend(notes::even_voters(&facts));
         notes.extend(notes::small_mtu(&dropping(Dropped::Large)));

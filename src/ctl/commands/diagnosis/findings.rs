@@ -10,10 +10,11 @@ use std::time::Duration;
 use quorumd_base::Span;
 use quorumd_client::messages::SilentMember;
 use quorumd_client::messages::health::{
-    HealthCode, HealthProblem, Platform, RunOn, Severity, problems,
+    HealthCode, HealthProblem, Platform, RunOn, Severity, grouped, names, problems,
 };
 use quorumd_client::{
     ClusterAnswer, ClusterMemberView, DurationText, MemberRole, ServiceView, StatusAnswer,
+    Unreachable,
 };
 use quorumd_support::terminal::{escaped, for_terminal};
 use quorumd_support::yaml::values::duration_text;
@@ -24,8 +25,6 @@ use serde::Serialize;
 const CLOCK_DIFFERENCE_MS: i64 = 2_000;
 /// A daemon that has run for less than this may not have its connections yet.
 const JUST_STARTED_MS: u64 = 5_000;
-/// Longest list of names in one sentence.
-const NAMES_MAX: usize = 5;
 
 /// What `quorumctl doctor` knows about the cluster.
 pub(crate) struct Facts {
@@ -92,16 +91,33 @@ pub(crate) fn findings(facts: &Facts) -> Vec<Finding> {
 /// Returns the problems that the members know themselves, each with the members that have it.
 pub(super) fn known_problems(facts: &Facts) -> Vec<(HealthProblem, Vec<String>)> {
     let own = facts.cluster.as_ref().ok().map(|cluster| &cluster.node);
+    let named = named_with_silent_members(facts);
     let mut all = BTreeMap::new();
     for (member, status) in answers(facts) {
         let services = if own == Some(&member.name) { &facts.services[..] } else { &[] };
-        for problem in problems(status, services) {
+        let mut found = problems(status, services);
+        found.retain(|it| it.service.iter().all(|id| !named.contains(&(it.code, id.clone()))));
+        for problem in grouped(found) {
             let key = (problem.severity, problem.code, problem.detail.clone());
             let (_, members) = all.entry(key).or_insert((problem, Vec::new()));
             members.push(member.name.clone());
         }
     }
     all.into_values().collect()
+}
+
+/// Returns the problems of services that the finding about a silent member includes.
+fn named_with_silent_members(facts: &Facts) -> BTreeSet<(HealthCode, String)> {
+    let members = facts.cluster.iter().flat_map(|cluster| &cluster.members);
+    let has_left = |name: &str| facts.silent.iter().any(|it| it.has_left && it.name == name);
+    let mut named = BTreeSet::new();
+    for member in members.filter(|member| member.error.is_some() && !has_left(&member.name)) {
+        let exposed = without_standby(facts, &member.name).into_iter();
+        named.extend(exposed.map(|id| (HealthCode::ServiceNoStandby, id)));
+        let held = held_by(facts, &member.name).into_iter();
+        named.extend(held.map(|(id, _)| (HealthCode::HolderUnreachable, id)));
+    }
+    named
 }
 
 /// Says what the problem is, and which members have it.
@@ -119,13 +135,8 @@ fn health(facts: &Facts) -> Vec<Finding> {
     use HealthCode::{Behind, DiskFull, NoLeader, NotReady, PeerUnreachable, VoterCannotWrite};
 
     let all = known_problems(facts);
-    let members = facts.cluster.iter().flat_map(|cluster| &cluster.members);
-    let has_left = |name: &str| facts.silent.iter().any(|it| it.has_left && it.name == name);
-    let silent = members.filter(|member| member.error.is_some() && !has_left(&member.name));
-    let exposed: Vec<_> = silent.flat_map(|member| without_standby(facts, &member.name)).collect();
     let is_explained = |problem: &HealthProblem| match problem.code {
         PeerUnreachable => true,
-        HealthCode::ServiceNoStandby => problem.service.iter().any(|id| exposed.contains(id)),
         NoLeader => facts.cluster.as_ref().is_ok_and(|cluster| spare_voters(cluster).is_none()),
         VoterCannotWrite => {
             all.iter().any(|(it, _)| matches!(it.code, Behind | DiskFull | NotReady))
@@ -150,6 +161,15 @@ fn health(facts: &Facts) -> Vec<Finding> {
 fn without_standby(facts: &Facts, host: &str) -> Vec<String> {
     let exposed = facts.services.iter().filter(|view| view.lacks_standby_on(host));
     exposed.map(|view| view.id().to_string()).collect()
+}
+
+/// Returns the services that wait for the lease of `host`, because it is unreachable.
+fn held_by(facts: &Facts, host: &str) -> Vec<(String, Unreachable)> {
+    let held = |view: &ServiceView| {
+        let (holder, mark) = view.unreachable_holder()?;
+        (holder == host).then(|| (view.id().to_string(), mark))
+    };
+    facts.services.iter().filter_map(held).collect()
 }
 
 /// Returns the only finding on a host whose agent does not respond.
@@ -284,6 +304,11 @@ fn silent_members(facts: &Facts) -> Vec<Finding> {
         };
         if let exposed @ [_, ..] = &without_standby(facts, &member.name)[..] {
             why += &format!("; there is no standby for {}", escaped(names(exposed).as_bytes()));
+        }
+        let (held, marks): (Vec<_>, Vec<_>) = held_by(facts, &member.name).into_iter().unzip();
+        if let Some(last) = marks.into_iter().max_by_key(|mark| mark.lease_ends_ms) {
+            let held = escaped(names(&held).as_bytes());
+            why += &format!("; it holds {held} until its lease ends by {}", last.end_text());
         }
         if missed.is_some_and(|silent| silent.has_lost_data) {
             let command = format!("quorumctl members replace {}", member.name);
@@ -444,15 +469,6 @@ fn versions(facts: &Facts) -> Vec<Finding> {
 fn answers(facts: &Facts) -> impl Iterator<Item = (&ClusterMemberView, &StatusAnswer)> {
     let members = facts.cluster.iter().flat_map(|cluster| &cluster.members);
     members.filter_map(|member| Some((member, member.status.as_ref()?)))
-}
-
-/// Lists names for a sentence, such as `web1, web2 and 7 others`.
-pub(super) fn names(names: &[String]) -> String {
-    let shown = names[..names.len().min(NAMES_MAX)].join(", ");
-    match names.len().saturating_sub(NAMES_MAX) {
-        0 => shown,
-        more => format!("{shown} and {more} others"),
-    }
 }
 
 #[cfg(test)]

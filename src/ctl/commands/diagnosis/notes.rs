@@ -3,26 +3,31 @@
 //! Notes do not change the exit status, because they describe maintenance, the past, or a
 //! measurement that a busy machine can spoil.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorumd_base::SERVICE_REPORT_PREFIX;
 use quorumd_client::messages::ServiceReport;
-use quorumd_client::messages::health::Severity;
+use quorumd_client::messages::health::{Severity, about_services, names};
 use quorumd_client::{
     Client, DurationText, ListOptions, MemberRole, ReadOptions, Record, ServiceId, ServiceView,
+    Unreachable,
 };
 use quorumd_support::terminal::escaped;
 
-use super::findings::{Facts, headline, known_problems, names};
+use super::findings::{Facts, headline, known_problems};
 
 /// For each service, the hosts that need a longer `ttl`, and which.
 type NeededTtls = BTreeMap<ServiceId, Vec<(Duration, String)>>;
 
-/// Returns the notes about all `services`.
-pub(super) async fn collect(client: &Client, services: &[ServiceView]) -> Vec<String> {
-    // The list is also empty if the daemon does not respond.
-    if services.is_empty() {
+/// Returns the notes about all services, and about other holders that are unreachable.
+pub(super) async fn collect(client: &Client, facts: &Facts) -> Vec<String> {
+    let Ok(cluster) = &facts.cluster else { return Vec::new() };
+    let own = cluster.members.iter().find(|member| member.name == cluster.node);
+    let is_ready = own.and_then(|own| own.status.as_ref()).is_some_and(|status| status.ready);
+
+    // A daemon that starts has no store.
+    if facts.services.is_empty() && !is_ready {
         return Vec::new();
     }
 
@@ -33,7 +38,49 @@ pub(super) async fn collect(client: &Client, services: &[ServiceView]) -> Vec<St
         needed.entry(id).or_default().push((ttl, host));
     }
 
-    services.iter().flat_map(|view| notes(view, &needed)).collect()
+    let mut by_text = BTreeMap::<String, Vec<String>>::new();
+    for view in &facts.services {
+        for note in notes(view, &needed) {
+            by_text.entry(note).or_default().push(view.id().to_string());
+        }
+    }
+
+    let mut lines =
+        Vec::from_iter(by_text.iter().flat_map(|(text, ids)| about_services(ids, text)));
+    lines.sort();
+    if is_ready && reports.iter().any(|it| it.key.starts_with(Unreachable::KEY_PREFIX.as_bytes())) {
+        lines.extend(unlisted_holders(client, &facts.services).await);
+    }
+    lines.iter().map(|line| escaped(line.as_bytes())).collect()
+}
+
+/// Names the unreachable holders of the locks and elections that are no services.
+async fn unlisted_holders(client: &Client, services: &[ServiceView]) -> Vec<String> {
+    let (locks, elections) = match tokio::try_join!(client.locks(), client.elections()) {
+        Ok((locks, elections)) => (locks.locks, elections.elections),
+        Err(error) => return vec![format!("cannot list the unreachable lock holders: {error}")],
+    };
+    let locks = locks.into_iter().map(|lock| ("lock", lock.name, lock.holders));
+    let elections =
+        elections.into_iter().map(|it| ("election", it.name, Vec::from_iter(it.leader)));
+    let listed = BTreeSet::from_iter(services.iter().filter_map(|view| {
+        Some((if view.kind.has_lock() { "lock" } else { "election" }, view.id().queue_name()?))
+    }));
+
+    let mut by_host = BTreeMap::<String, (Vec<String>, Unreachable)>::new();
+    for (kind, name, holders) in locks.chain(elections) {
+        let name = String::from_utf8_lossy(&name).into_owned();
+        if listed.contains(&(kind, name.clone())) {
+            continue;
+        }
+        for (host, mark) in holders.into_iter().filter_map(|it| it.node.zip(it.unreachable)) {
+            let (held, last) = by_host.entry(host).or_insert((Vec::new(), mark));
+            held.push(format!("{kind} {name}"));
+            last.lease_ends_ms = last.lease_ends_ms.max(mark.lease_ends_ms);
+        }
+    }
+    let lines = by_host.iter().map(|(host, (held, last))| (names(held), last.describe(host)));
+    lines.map(|(held, text)| format!("{held}: {text}")).collect()
 }
 
 /// Returns the problems that change no exit status.
@@ -91,5 +138,5 @@ fn notes(view: &ServiceView, needed: &NeededTtls) -> Vec<String> {
         ));
     }
 
-    notes.iter().map(|note| escaped(format!("{id}: {note}").as_bytes())).collect()
+    notes
 }

@@ -1,8 +1,8 @@
 //! Walks through all problems, and checks that the views agree. `server/api/health/journal.rs`
 //! does that for the metrics and the journal.
 
-use quorumd_client::ServiceView;
 use quorumd_client::messages::health::{HealthCode, Platform, Severity, problems};
+use quorumd_client::{ServiceView, Unreachable};
 use serde_json::json;
 
 use super::findings::{Facts, findings};
@@ -25,6 +25,7 @@ fn cluster_with(code: HealthCode) -> Facts {
     match code {
         HealthCode::AddressConflict => service["problem"] = problem("address_conflict"),
         HealthCode::DiskSlow => status.storage.last_write_ms = 900,
+        HealthCode::HolderUnreachable => service["problem"] = problem("unreachable"),
         HealthCode::ServiceDown => service["problem"] = problem("down"),
         HealthCode::ServiceFlapping => {
             let past = json!({"token": 1, "uid": 0, "info": "", "since_ms": 0, "until_ms": 0,
@@ -117,7 +118,7 @@ fn one_full_disk_is_one_finding() {
     let codes = [HealthCode::NotReady, HealthCode::Behind, HealthCode::DiskFull];
     full.health = codes.map(|code| code.note(code.kind().name)).into();
 
-    let pages: Vec<String> = findings(&facts).iter().map(|finding| finding.page()).collect();
+    let pages = pages(&facts);
     assert!(matches!(&pages[..], [page] if page.starts_with("n2: disk_full")), "{pages:?}");
 }
 
@@ -127,4 +128,50 @@ fn a_fourth_voter_is_mentioned() {
     assert_eq!(even_voters(&facts), None);
     facts.cluster.as_mut().unwrap().members.extend_from_within(..1);
     assert!(even_voters(&facts).unwrap().starts_with("4 voters tolerate no more failures than 3"));
+}
+
+/// Returns an election whose leader is unreachable, and has a lease until this second.
+fn shard(number: u64, host: &str, end: u64) -> ServiceView {
+    let mark = Unreachable::new(0, end * 1_000);
+    let view = json!({"kind": "election", "name": number.to_string(), "state": "unknown",
+        "hosts": [host], "standbys": [], "history": [],
+        "problem": {"code": "unreachable", "detail": mark.describe(host)},
+        "candidates": [{"host": host, "state": "unknown", "detail": "", "unreachable": mark}]});
+    serde_json::from_value(view).unwrap()
+}
+
+fn pages(facts: &Facts) -> Vec<String> {
+    findings(facts).iter().map(|finding| finding.page()).collect()
+}
+
+#[test]
+fn many_names_with_one_cause_are_one_finding() {
+    let mut facts = cluster_with(HealthCode::ServiceDown);
+    let down = facts.services.remove(0);
+    for number in 1..=17 {
+        facts.services.push(ServiceView { name: number.to_string(), ..down.clone() });
+        facts.services.push(shard(number, "a@shop", 30 - number.abs_diff(9)));
+    }
+    facts.services.push(shard(18, "b@shop", 50));
+
+    let pages = pages(&facts);
+    let headlines = Vec::from_iter(pages.iter().filter_map(|page| page.lines().next()));
+    let wanted = [
+        "service/1, service/2, service/3, service/4, service/5 and 12 others: it is so",
+        "election/1, election/2, election/3, election/4, election/5 and 12 others: a@shop is \
+         unreachable: its agent is disconnected, and its lease ends by 1970-01-01T00:00:30Z",
+        "election/18: b@shop is unreachable: its agent is disconnected, and its lease ends by \
+         1970-01-01T00:00:50Z",
+    ];
+    assert_eq!(headlines, wanted);
+}
+
+#[test]
+fn a_silent_member_and_what_it_holds_are_one_finding() {
+    let mut facts = cluster_with(HealthCode::PeerUnreachable);
+    facts.services = vec![shard(1, "n3", 20), shard(2, "n3", 10)];
+
+    let held = "it holds election/1, election/2 until its lease ends by 1970-01-01T00:00:20Z";
+    let pages = pages(&facts);
+    assert!(matches!(&pages[..], [page] if page.contains(held)), "{pages:?}");
 }

@@ -13,6 +13,7 @@ use quorumd_engine::state::{
 };
 
 use crate::node::NodeStatus;
+use crate::node::handle::unreachable::mark_of;
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;
 
@@ -69,6 +70,8 @@ pub fn timed_view(lease: &Lease) -> Option<Timed> {
 pub fn full_entry(view: &View, mut entry: Place) -> Place {
     let lease = view.machine.lease(LeaseId(entry.lease.0));
     entry.timed = lease.and_then(timed_view);
+    entry.unreachable = lease.and_then(|lease| mark_of(&view.machine, lease.id));
+    entry.taken_over = lease.is_some_and(Lease::is_taken_over);
     entry
 }
 

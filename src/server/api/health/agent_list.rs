@@ -1,15 +1,18 @@
 //! Handles `GET /v1/agents`: collects the agents and keys of all members, which send them in pages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{Span, limits};
-use quorumd_client::messages::{AgentKeyView, AgentMemberView, AgentView, AgentsAnswer};
+use quorumd_base::{AgentName, NodeId, Span, limits};
+use quorumd_client::messages::{
+    AgentKeyView, AgentMemberView, AgentView, AgentsAnswer, DisconnectedAgent,
+};
 use quorumd_engine::replica::MemberStatus;
+use quorumd_engine::state::StateMachine;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -20,6 +23,9 @@ use crate::api::context::services::Services;
 use crate::api::tables::roster::Connection;
 use crate::enroll::has_left;
 use crate::enroll::members::member_status;
+use crate::host::is_agent_uid;
+use crate::node::handle::agent_names::agent_name;
+use crate::node::handle::unreachable::mark_of;
 use crate::sidecar::http::problem::ApiResult;
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
@@ -28,6 +34,8 @@ use crate::sidecar::http::response::{StoreVersion, json};
 const ROWS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 2_048;
 /// Enough for about 100,000 agents on one member.
 const PAGES_MAX: usize = 512;
+/// So many names of hosts fit into a request.
+const HOSTS_MAX: usize = 48;
 const LATE: &str = "it did not respond in time";
 
 /// Where a page begins. Rows that come and go meanwhile make no other row repeat or vanish.
@@ -35,6 +43,9 @@ const LATE: &str = "it did not respond in time";
 struct Cursor {
     after_key: String,
     first_connection: u64,
+    /// Requests only the agents with these host names, and no keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    hosts: Option<BTreeSet<String>>,
 }
 
 /// A part of what one member knows.
@@ -54,32 +65,75 @@ pub(in crate::api) async fn list(context: &Context, request: ApiRequest) -> ApiR
     let mut members = context.node.status().replica.members.to_vec();
     members.retain(|member| !has_left(&context.node, member.node));
 
+    // This is read first, so that an agent which arrives meanwhile is not missed.
+    let mut owners = lease_owners(&context.node.view().machine);
+    let mut response = collect(&context.services, members, None, time_limit).await;
+    for agent in &response.agents {
+        owners.remove(&(agent.rule.clone(), agent.host.clone().unwrap_or_default()));
+    }
+    response.disconnected = owners.into_values().collect();
+
+    let version = StoreVersion::of(&context.node.view());
+    Ok(json(StatusCode::OK, &response, version))
+}
+
+/// Returns the agents that have leases, by rule and host.
+fn lease_owners(machine: &StateMachine) -> BTreeMap<(String, String), DisconnectedAgent> {
+    let mut by_id = BTreeMap::<NodeId, DisconnectedAgent>::new();
+    for lease in machine.leases().filter(|lease| is_agent_uid(lease.uid)) {
+        let agent = by_id.entry(lease.node).or_default();
+        let end_ms = mark_of(machine, lease.id).map(|mark| mark.lease_ends_ms);
+        agent.leases += 1;
+        agent.held_until_ms = agent.held_until_ms.max(end_ms);
+    }
+
+    let named = |(id, mut agent): (NodeId, DisconnectedAgent)| {
+        let name = agent_name(machine, id)?;
+        let AgentName { host, rule } = AgentName::parse(&name)?;
+        agent.host = host?.to_owned();
+        agent.rule = rule.to_owned();
+        Some(((agent.rule.clone(), agent.host.clone()), agent))
+    };
+    by_id.into_iter().filter_map(named).collect()
+}
+
+/// Returns the agents of these members. With `hosts`, it may leave out the keys and other agents.
+pub(super) async fn collect(
+    services: &Services,
+    members: Vec<MemberStatus>,
+    hosts: Option<BTreeSet<String>>,
+    time_limit: Duration,
+) -> AgentsAnswer {
+    let hosts = hosts.filter(|hosts| hosts.len() <= HOSTS_MAX);
     let permits = Arc::new(Semaphore::new(limits::MEMBERS_ASKED_AT_ONCE_MAX));
     let mut requests = JoinSet::new();
     for member in members {
-        let (services, permits) = (context.services.clone(), permits.clone());
+        let (services, permits, hosts) = (services.clone(), permits.clone(), hosts.clone());
         requests.spawn(async move {
             let request = async {
                 // The semaphore is never closed.
                 let _permit = permits.acquire().await;
-                all_pages(&services, &member).await
+                all_pages(&services, &member, hosts).await
             };
             let response = timeout(time_limit, request).await;
             (member.name, response.unwrap_or_else(|_| Err(LATE.to_owned())))
         });
     }
 
-    let response = merge(requests.join_all().await);
-    let version = StoreVersion::of(&context.node.view());
-    Ok(json(StatusCode::OK, &response, version))
+    merge(requests.join_all().await)
 }
 
 /// Returns the pages of a member as one.
-async fn all_pages(services: &Services, member: &MemberStatus) -> Result<Page, String> {
+async fn all_pages(
+    services: &Services,
+    member: &MemberStatus,
+    hosts: Option<BTreeSet<String>>,
+) -> Result<Page, String> {
     let mut all = Page::default();
     let mut cursor = Cursor::default();
     for _ in 0..PAGES_MAX {
-        let page = request_page(services, member, cursor).await?;
+        let page =
+            request_page(services, member, Cursor { hosts: hosts.clone(), ..cursor }).await?;
         if page.incarnation != member.node.get() {
             return Err("the node there has another data directory than the member".to_owned());
         }
@@ -157,6 +211,7 @@ fn own_page(services: &Services, mut cursor: Cursor) -> Page {
     }
     page.uptime_ms = Some(status.uptime.as_millis());
 
+    let hosts = cursor.hosts.take();
     let mut bytes = 0;
     let mut fits = |row: Bytes| {
         bytes += row.len() + 1;
@@ -165,7 +220,8 @@ fn own_page(services: &Services, mut cursor: Cursor) -> Page {
 
     let rules = services.host.access();
     let keys = rules.agent_rules().flat_map(|rule| rule.keys.iter().map(move |key| (key, rule)));
-    let keys = BTreeMap::from_iter(keys.filter(|(key, _)| **key > cursor.after_key));
+    let keys =
+        BTreeMap::from_iter(keys.filter(|(key, _)| hosts.is_none() && **key > cursor.after_key));
     for (key, rule) in keys {
         let mut view = AgentKeyView::default();
         view.rule.clone_from(&rule.rights.name);
@@ -180,6 +236,11 @@ fn own_page(services: &Services, mut cursor: Cursor) -> Page {
 
     let tls = node.tls().current();
     for connection in services.agents.connections(cursor.first_connection) {
+        let host = connection.greeting.get().map(|greeting| &greeting.host);
+        if hosts.as_ref().is_some_and(|hosts| host.is_none_or(|host| !hosts.contains(host))) {
+            continue;
+        }
+
         let view = agent_view(&connection, tls.issuer.as_deref());
         if !fits(encode(&view)) {
             cursor.first_connection = connection.number;

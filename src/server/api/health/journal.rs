@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use quorumd_base::log::{info, warn};
-use quorumd_client::messages::health::{HealthCode, HealthProblem, Platform, problems};
+use quorumd_client::messages::health::{HealthCode, HealthProblem, Platform, grouped, problems};
 use quorumd_engine::replica::Role;
 use quorumd_support::os::millis_since_1970;
 use tokio::task::spawn_blocking;
@@ -83,7 +83,7 @@ impl Journal {
                 self.logged_until_ms = self.logged_until_ms.max(past.until_ms);
             }
         }
-        self.lasting(problems(&status, &views)).iter().for_each(log);
+        grouped(self.lasting(problems(&status, &views))).iter().for_each(log);
         self
     }
 

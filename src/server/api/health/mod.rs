@@ -18,6 +18,7 @@ pub(super) mod rivals;
 pub(super) mod status;
 mod supervisors;
 mod symptoms;
+pub(super) mod unreachable;
 
 use http::{HeaderValue, Response};
 use prometheus_client::metrics::family::Family;

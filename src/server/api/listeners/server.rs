@@ -32,6 +32,7 @@ use crate::api::context::services::Services;
 use crate::api::health::journal::log_problems;
 use crate::api::health::relay::relay_concerns;
 use crate::api::health::rivals::claim_service;
+use crate::api::health::unreachable::mark_unreachable;
 use crate::api::routes::{priority, route};
 use crate::api::services::behind;
 use crate::api::tables::admission::{
@@ -195,6 +196,7 @@ pub async fn serve(
             never = behind::attend(context.clone()) => match never {},
             never = log_problems(context.clone()) => match never {},
             never = relay_concerns(&context.node) => match never {},
+            never = mark_unreachable(&context.services) => match never {},
             never = claim_service(&context.node) => match never {},
             never = context.grants.end_locks() => match never {},
             never = context.grants.clone().end_inherited() => match never {},

@@ -5,11 +5,12 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use quorumd_base::{
-    AgentName, DRAINED_KEY, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Stage,
-    Token,
+    AgentName, DRAINED_KEY, MOVE_PREFIX, Maintenance, PAUSE_PREFIX, SERVICE_REPORT_PREFIX, Span,
+    Stage, Token,
 };
 use quorumd_client::messages::{
     CandidateState, Drained, Move, PastHolder, Remark, ServiceId, ServiceKind, ServiceReport,
+    Unreachable,
 };
 use quorumd_engine::replica::{PromiseState, View};
 use quorumd_engine::state::{
@@ -22,6 +23,7 @@ use super::reboots::RebootReport;
 use super::{applications, behind, rule_records, standby};
 use crate::api::context::views::{node_name, past_holders};
 use crate::node::handle::agent_names::agent_name;
+use crate::node::handle::unreachable::mark_of;
 use crate::node::{Clock, Node, NodeStatus};
 
 /// What is known about the hosts, whatever they run.
@@ -46,6 +48,9 @@ pub(super) struct Entry {
     pub(super) rules: Vec<String>,
     /// The hosts that hold its lock or lead its election, and since when.
     pub(super) holders: Vec<(String, Option<u64>)>,
+    /// The holders that the cluster cannot reach.
+    pub(super) unreachable: Vec<(String, Unreachable)>,
+    pub(super) takeovers: Vec<Takeover>,
     /// The token of the first holder.
     pub(super) token: Option<Token>,
     /// True if the holder is the supervisor of a service file, which always reports.
@@ -67,6 +72,16 @@ pub(super) struct Entry {
     pub(super) is_resuming: bool,
 }
 
+/// A holder whose lease an operator has taken over.
+#[derive(Debug)]
+pub(super) struct Takeover {
+    pub(super) host: String,
+    pub(super) ttl: Span,
+    /// The user who requested it, and on which host.
+    pub(super) uid: u32,
+    pub(super) requested_on: Option<String>,
+}
+
 #[derive(Debug)]
 pub(super) struct HostReport {
     pub(super) host: String,
@@ -83,6 +98,8 @@ impl Entry {
             reports,
             rules: Vec::new(),
             holders: Vec::new(),
+            unreachable: Vec::new(),
+            takeovers: Vec::new(),
             token: None,
             lost_on: None,
             waiters: Vec::new(),
@@ -165,7 +182,21 @@ impl Entry {
         };
         entry.holders = queue.holders.iter().filter_map(host).collect();
         entry.token = queue.holders.first().map(|holder| holder.token);
-        entry.waiters = queue.waiters.iter().filter_map(host).map(|(host, _)| host).collect();
+
+        // A waiter that cannot be reached would not take over.
+        let waiters = queue.waiters.iter().filter(|it| mark_of(machine, it.lease).is_none());
+        entry.waiters = waiters.filter_map(host).map(|(host, _)| host).collect();
+
+        for holder in &queue.holders {
+            let Some(((host, _), lease)) = host(holder).zip(machine.lease(holder.lease)) else {
+                continue;
+            };
+            entry.unreachable.extend(mark_of(machine, lease.id).map(|mark| (host.clone(), mark)));
+            entry.takeovers.extend(lease.taken_over_by.map(|by| {
+                let requested_on = status.recorded_name(machine, by.node);
+                Takeover { host, ttl: lease.ttl, uid: by.uid, requested_on }
+            }));
+        }
 
         let is_lost_here = |holder: &QueueEntry| {
             let deadline = view.promises.promise(holder.lease, Clock.instant());

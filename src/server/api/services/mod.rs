@@ -13,6 +13,7 @@ pub(super) mod applications;
 pub(super) mod behind;
 pub(super) mod departed;
 mod facts;
+mod holders;
 pub(super) mod leaders;
 pub(super) mod reboots;
 pub(super) mod room;

@@ -78,7 +78,8 @@ pub(super) fn rules(node: &Node) -> Vec<String> {
     // `0` is the character after `/`.
     let next =
         |rule: &String| first_after(Some(format!("{SERVICE_REPORT_PREFIX}{rule}0").as_bytes()));
-    std::iter::successors(first_after(None), next).collect()
+    // A bare `@` has the marks of unreachable holders.
+    std::iter::successors(first_after(None), next).filter(|rule| rule != "@").collect()
 }
 
 /// Returns all records of a rule.

@@ -10,6 +10,7 @@ use quorumd_client::messages::{
 
 use super::agreement::Files;
 use super::facts::{Entry, HostReport, Hosts};
+use super::holders;
 use super::rule_records::is_behind;
 
 /// A host that has shut down counts as rebooting for this long, and then as absent.
@@ -53,6 +54,9 @@ pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
         _ if entry.unmanaged.is_some() => describe_unmanaged(&mut view, &entry, hosts),
         _ => judge_service(&mut view, &entry, hosts),
     }
+    if entry.unmanaged.is_none() && !hosts.is_outdated {
+        holders::describe(&mut view, &entry);
+    }
     if hosts.is_outdated {
         describe_unknown(&mut view);
         // An unmanaged service keeps running without a lease.
@@ -91,6 +95,7 @@ fn as_reported(HostReport { host, report, .. }: &HostReport) -> CandidateView {
         state: report.state,
         detail: report.detail.clone(),
         failure: report.failure.clone(),
+        unreachable: None,
     }
 }
 
@@ -365,6 +370,7 @@ fn candidates(entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Vec<CandidateV
         state: CandidateState::Absent,
         detail: String::new(),
         failure: last_failure(rule, entry),
+        unreachable: None,
     });
     all.chain(missed).collect()
 }
@@ -422,7 +428,13 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
     };
 
     let failure = report.and_then(|report| report.failure.clone());
-    CandidateView { host: host.to_owned(), state, detail: detail.to_owned(), failure }
+    CandidateView {
+        host: host.to_owned(),
+        state,
+        detail: detail.to_owned(),
+        failure,
+        unreachable: None,
+    }
 }
 
 /// Returns true if each host that could run the service has tried in vain. One of them may be in
@@ -471,7 +483,7 @@ fn in_states<'a>(view: &'a ServiceView, states: &[CandidateState]) -> Vec<&'a Ca
 
 /// Says for each of the hosts why it does not run the service.
 fn reasons(hosts: &[&CandidateView]) -> String {
-    let reason = |CandidateView { host, state, detail, failure }: &&CandidateView| match state {
+    let reason = |CandidateView { host, state, detail, failure, .. }: &&CandidateView| match state {
         CandidateState::Drained | CandidateState::Rebooting => format!("{host} is {state}"),
         CandidateState::Absent if AgentName::parse_rule(host).is_some() => {
             let cause = failure.as_ref().map(|it| format!(" ({})", it.detail));

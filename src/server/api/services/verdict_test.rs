@@ -1,6 +1,8 @@
 //! Tests which situations of a service or a job are problems.
 
-use quorumd_client::messages::{FileReport, ServiceFailure, ServiceId, ServiceReport, ServiceView};
+use quorumd_client::messages::{
+    FileReport, ServiceFailure, ServiceId, ServiceReport, ServiceView, Unreachable,
+};
 
 use super::facts::{Entry, HostReport, Hosts};
 use super::verdict::judge;
@@ -12,8 +14,8 @@ const NOW_MS: u64 = 100_000_000;
 /// `reports` has each host's state, followed by its marks: `holds`, `waits`, `drained`, `slot` (to
 /// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`,
 /// `stuck` (in a stop), `broken`, `behind`, `silent` (without a report), `new` (as a holder),
-/// `program` (instead of a supervisor), `edited`, `future` (by a day), `fenced`, and
-/// `=UNITS` for its file.
+/// `program` (instead of a supervisor), `edited`, `future` (by a day), `fenced`,
+/// `unreachable`, and `=UNITS` for its file.
 fn judged(id: &str, reports: &str) -> ServiceView {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
     entry.holder_reports = id.starts_with("service/") && !reports.contains("program");
@@ -55,6 +57,8 @@ fn judged(id: &str, reports: &str) -> ServiceView {
                 "since_ms": 0, "until_ms": since_ms, "end": "released"});
             serde_json::from_value(past).unwrap()
         }));
+        let mark = Unreachable::new(since_ms, NOW_MS + 60_000);
+        entry.unreachable.extend(host_if("unreachable").map(|host| (host, mark)));
         entry.expected.extend(host_if("marked"));
         entry.waiters.extend(host_if("waits"));
         entry.pause = entry.pause.or(host_if("paused"));
@@ -243,4 +247,22 @@ fn a_node_without_a_leader_claims_neither_health_nor_an_outage() {
 fn maintenance_becomes_a_problem_after_a_day() {
     assert_eq!(verdict("service/db", "standby holds unmanaged"), "paused");
     assert_eq!(verdict("service/db", "standby holds unmanaged forgotten"), "paused failed!");
+}
+
+#[test]
+fn an_unreachable_holder_is_neither_running_nor_an_outage() {
+    for (id, reports, wanted) in [
+        ("service/db", "running holds unreachable, standby waits", "unknown unreachable!"),
+        ("service/db", "starting holds unreachable, standby waits", "unknown unreachable!"),
+        ("service/db", "running holds unreachable, unfit", "unknown unreachable!"),
+        ("service/db", "stopping holds unreachable stuck, standby waits", "stopping down!"),
+        ("service/db", "running holds unreachable leaderless", "unknown"),
+        ("service/db", "standby holds unreachable unmanaged", "paused"),
+        ("lock/pool", "running holds unreachable, running holds", "running unreachable!"),
+        ("job/report", "running holds unreachable", "unknown unreachable!"),
+        ("job/report", "running holds unreachable late", "overdue overdue!"),
+    ] {
+        assert_eq!(verdict(id, reports), wanted, "{id}: {reports}");
+        assert_eq!(judged(id, reports).stopped_here(), None, "{id}: {reports}");
+    }
 }
