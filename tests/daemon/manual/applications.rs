@@ -396,10 +396,12 @@ fn instance_is_listed_again_after_its_lease_has_ended() {
     const SCRIPT: &str = r"
 def end_lease():
     assert instances.addresses() == ['web1:80']
-    lease = billing.call('GET', '/v1/kv/instances/web1:80')['lease']
+    lease = billing.call('GET', '/v1/kv/shop/instances/web1:80')['lease']
     billing.call('DELETE', f'/v1/leases/{lease}')
     assert instances.addresses() == []
 instances.announce('web1:80', Rounds(2, end_lease))
+instances.announce('web1:80', Rounds(1))
+assert instances.addresses() == []
 ";
     check_recipe(SCRIPT);
 }
