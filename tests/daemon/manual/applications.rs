@@ -433,7 +433,7 @@ fn tests_of_the_page_pass() {
 #[test]
 fn fixture_has_an_agent_with_the_rule_of_the_test_and_long_tokens() {
     const TEST: &str = r#"
-import pytest, quorumd, shards
+import billing, pytest, quorumd
 def test_rule(quorumd_agent):
     assert quorumd.Client().socket == quorumd_agent.client.socket
     quorumd_agent.client.put("key", "allowed")
@@ -442,7 +442,7 @@ def test_rule(quorumd_agent):
         quorumd_agent.client.get("key")
     with quorumd_agent.client.candidate("mail/0") as candidate:
         assert candidate.step(60, wait=60).token > 10**13
-        assert shards.share(0) == 8
+        assert billing.call("GET", "/v1/elections/mail/0")["candidates"] == []
 
     with pytest.raises(quorumd.Problem, match="reed"):
         quorumd_agent.set_rule(reed="key")
