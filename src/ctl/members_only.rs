@@ -19,6 +19,7 @@ const PROBE_HEAD_START: Duration = Duration::from_millis(250);
 /// Why a command needs a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MembersOnly {
+    AccessRules,
     Administration,
     Diagnosis,
     Reboots,
@@ -35,8 +36,8 @@ impl MembersOnly {
             Command::Reboot(RebootCommand::Upgrade(_)) => None,
             Command::Reboot(_) => Some(Self::Reboots),
             Command::Debug(_) | Command::Top | Command::Ui(_) => Some(Self::Diagnosis),
-            Command::Access(AccessCommand::List)
-            | Command::Agents(_)
+            Command::Access(AccessCommand::List) => Some(Self::AccessRules),
+            Command::Agents(_)
             | Command::Backup(_)
             | Command::Bootstrap(_)
             | Command::Ca(_)
@@ -84,6 +85,10 @@ impl MembersOnly {
 
     pub(crate) fn message(self) -> &'static str {
         match self {
+            Self::AccessRules => {
+                "this host runs an agent: `quorumctl access check read KEY` shows its rights. To \
+                 list all rules, run this command on a member"
+            }
             Self::Administration | Self::Diagnosis => {
                 "this host runs an agent, which cannot inspect or administer the cluster: run this \
                  command on a member"
@@ -106,7 +111,7 @@ impl MembersOnly {
         command: impl Future<Output = Result<u8, Failure>>,
     ) -> Result<u8, Failure> {
         // These begin with a request, and end with its error.
-        if self == Self::Administration {
+        if matches!(self, Self::AccessRules | Self::Administration) {
             return command.await;
         }
 

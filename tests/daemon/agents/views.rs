@@ -66,6 +66,7 @@ fn a_caller_behind_an_agent_sees_the_rights_of_its_own_rule_only() {
     let own = json!({"name": "@shop", "read": ["a"], "campaign": ["shop/*"], "admin": false});
     assert_eq!(check["rights"], json!([own]));
     assert!(get(&agent.socket, "/v1/access").expect(403).text().contains("access check"));
+    assert!(expect_ctl(&agent.socket, 2, "access list").contains("access check"));
 }
 
 #[test]

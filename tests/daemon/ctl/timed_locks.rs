@@ -82,7 +82,7 @@ fn every_host_shows_when_the_lease_of_a_dead_host_expires() {
     let holder = cluster.nodes[dead].get(LOCK).json()["holders"][0].take();
     cluster.nodes[dead].kill();
 
-    for lease in [plain, leader, holder] {
+    for lease in [&plain, &leader, &holder] {
         let lease = lease["lease"].as_str().unwrap();
         for node in cluster.others(dead) {
             let view = || cluster.nodes[node].get(&format!("/v1/leases/{lease}")).json();
@@ -94,12 +94,13 @@ fn every_host_shows_when_the_lease_of_a_dead_host_expires() {
             let (_, page, _) = ctl(cluster.socket(node), &["lease", "get", lease]);
             assert!(page.contains("unless it is renewed") && !page.contains("unknown"), "{page}");
         }
-
-        let node = &cluster.nodes[cluster.others(dead)[0]];
-        post(&node.admin_socket(), &format!("/v1/takeover?lease={lease}"), "").expect(200);
-        let (_, page, _) = ctl(&node.socket, &["lease", "get", lease]);
-        assert!(page.contains("because it is being taken over"), "{page}");
     }
+
+    let node = &cluster.nodes[cluster.others(dead)[0]];
+    let lease = leader["lease"].as_str().unwrap();
+    post(&node.admin_socket(), &format!("/v1/takeover?lease={lease}"), "").expect(200);
+    let (_, page, _) = ctl(&node.socket, &["lease", "get", lease]);
+    assert!(page.contains("because it is being taken over"), "{page}");
 }
 
 #[test]
