@@ -90,7 +90,7 @@ agents:
       keys: ["{key}"]
       # These are the names in the manual's recipes. Replace them with your own.
       campaign: [billing, orders, report, "mail/*", "shop/*"]
-      lock: ["order-*", "stock/*", "shop/*", quorumd-once/report]
+      lock: ["order-*", "stock/*", "mail/*", "shop/*", quorumd-once/report]
       read: ["app/*", "jobs/*", "shop/*", quorumd-once/report]
       write: ["jobs/*", "shop/*", quorumd-once/report]"#
     )

@@ -151,6 +151,7 @@ fn the_rule_on_a_terminal_admits_the_names_of_the_guide() {
         ("POST /v1/locks/order-17?for=5s", 200),
         ("POST /v1/locks/stock%2Ftea?for=5s", 200),
         ("POST /v1/locks/mail%2F3?for=5s", 200),
+        ("GET /v1/elections/mail%2F3", 200),
         ("GET /v1/elections/billing", 200),
         ("GET /v1/elections/report", 200),
         ("PUT /v1/kv/jobs/report", 201),
