@@ -4,9 +4,12 @@ use std::io::IsTerminal as _;
 use std::time::{Duration, Instant};
 
 use quorumd_client::messages::StorageView;
-use quorumd_client::messages::health::{HealthCode, HealthProblem, Platform, Severity, problems};
+use quorumd_client::messages::health::{
+    HealthCode, HealthProblem, Platform, Severity, grouped, problems,
+};
 use quorumd_client::{
-    Client, DurationText, NodeRole, NodeState, ReadOptions, ServiceView, StatusAnswer,
+    Client, DurationText, MemberRole, MemberView, NodeRole, NodeState, ReadOptions, ServiceView,
+    StatusAnswer,
 };
 use quorumd_supervisor::candidate::pause::Paused;
 use quorumd_supervisor::exit::{Failure, SUCCESS, UNAVAILABLE};
@@ -48,12 +51,12 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
         all.as_ref().ok().filter(|_| node.leader.is_some()).map(|all| locations(&all.services));
     let addresses_page = addresses.as_deref().and_then(locations_table);
     let has_tables = services_page.is_some() || addresses_page.is_some();
-    let warning = (has_tables && (is_outdated(&node) || node.leader.is_none()))
-        .then(|| OUT_OF_DATE.to_owned());
+    let warning = (has_tables && is_outdated(&node)).then(|| OUT_OF_DATE.to_owned());
     let mut problems = problems(&node, all.as_ref().map_or(&[], |all| &all.services));
     let platform = Platform::detect();
     problems.iter_mut().for_each(|problem| problem.remedy = platform.adapt(&problem.remedy));
-    let parts = [warning, services_page, Some(status_page(&node, &problems)), addresses_page];
+    let page = status_page(&node, &grouped(problems.clone()));
+    let parts = [no_majority(&node), warning, services_page, Some(page), addresses_page];
     let mut parts: Vec<String> = parts.into_iter().flatten().collect();
     let (services, drained) = all.ok().map(|all| (all.services, all.drained)).unzip();
     let status = Status { node, addresses, paused: paused.ok(), services, drained, problems };
@@ -69,7 +72,38 @@ pub(crate) fn awaits_restore(status: &StatusAnswer) -> bool {
 
 /// Returns true if what the node knows about services may be out of date.
 pub(crate) fn is_outdated(status: &StatusAnswer) -> bool {
-    !status.ready && !awaits_restore(status)
+    status.leader.is_none() || (!status.ready && !awaits_restore(status))
+}
+
+/// Returns whether a member responds. `None`: the node has no link to it, as between learners.
+pub(crate) fn responds(status: &StatusAnswer, member: &MemberView) -> Option<bool> {
+    if member.incarnation == status.incarnation {
+        return Some(true);
+    }
+    if member.active == Some(false) {
+        return Some(false);
+    }
+    status.links.iter().find(|link| link.name == member.name).map(|link| link.connected)
+}
+
+/// Names the voters that do not respond to this node, if that is why it has no leader.
+pub(crate) fn no_majority(status: &StatusAnswer) -> Option<String> {
+    if status.leader.is_some() || status.state != NodeState::Member {
+        return None;
+    }
+
+    let voters = Vec::from_iter(status.members.iter().filter(|it| it.role == MemberRole::Voter));
+    let silent = voters.iter().filter(|voter| responds(status, voter) != Some(true));
+    let silent: Vec<&str> = silent.map(|voter| voter.name.as_str()).collect();
+    let responding = voters.len() - silent.len();
+    (!silent.is_empty() && 2 * responding <= voters.len()).then(|| {
+        format!(
+            "no majority: {responding} of {} voters respond to {}; no response from {}",
+            voters.len(),
+            status.node,
+            silent.join(", "),
+        )
+    })
 }
 
 /// Prints what an agent may know, which includes no members and no services.

@@ -4,24 +4,22 @@
 //! with earlier ones to find out what has happened. `overview_reader.rs` decides when to query the
 //! daemon.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use quorumd_client::messages::health::{HealthProblem, Severity, problems};
-use quorumd_client::messages::{ElectionsAnswer, LocksAnswer, Timed};
+use quorumd_client::messages::health::{HealthProblem, Severity, grouped, problems};
+use quorumd_client::messages::{ElectionsAnswer, LocksAnswer};
 use quorumd_client::{
-    Error, LeaseView, LeasesAnswer, MemberRole, MemberView, Mode, Place, ServiceView,
-    ServicesAnswer, StatusAnswer, WatchEvent, WatchEventKind,
+    Error, LeaseView, LeasesAnswer, MemberRole, MemberView, ServiceView, ServicesAnswer,
+    StatusAnswer, WatchEvent,
 };
 use quorumd_support::terminal::escaped;
 use serde::Serialize;
 
-use super::own_records::describe;
-use crate::commands::history::agent_rule;
+use super::events::{EventRow, Events, Topic};
+use super::queues::{LastListing, Listing, Moment, QueueRow};
+use crate::commands::node::{is_outdated, no_majority, responds};
 use crate::commands::services::list::{OUT_OF_DATE, ServiceRow, drained_line};
 
-/// Maximum number of events that are remembered.
-const EVENTS_MAX: usize = 50;
 /// Further problems would push the lists off the screen.
 const PROBLEMS_MAX: usize = 5;
 /// Maximum number of characters of a value or a description that are shown.
@@ -51,15 +49,21 @@ pub struct Overview {
     pub term: u64,
     pub revision: u64,
     /// Says that the lists may be out of date, if they may.
-    pub outdated: Option<&'static str>,
+    pub outdated: Option<String>,
+    /// Names the voters that do not respond, if the others are no majority.
+    pub no_majority: Option<String>,
     pub services: Vec<ServiceRow>,
     /// What is unusual but intended: pauses and drained hosts.
     pub notes: Vec<String>,
     pub members: Vec<MemberRow>,
     /// Locks first, then elections.
     pub queues: Vec<QueueRow>,
+    /// Says what `queues` lacks because a list is cut.
+    pub queues_cut: Vec<String>,
     /// The leases that this node renews and whose renewal is late.
     pub leases_at_risk: Vec<LeaseRow>,
+    /// Says that not all leases were examined.
+    pub leases_cut: Option<String>,
     /// The newest event is the first.
     pub events: Vec<EventRow>,
     /// Problems of the node and the services, and lists that this user may not read.
@@ -75,36 +79,11 @@ pub struct MemberRow {
     /// True for this node. `None`: this node has no connection to the member, because both are
     /// learners.
     pub connected: Option<bool>,
+    /// True if the member does not respond, although its connection is open.
+    pub hangs: bool,
     /// Number of committed log entries that the member lacks. `None`: this node does not know it,
     /// because only the leader does.
     pub lag: Option<u64>,
-}
-
-/// A lock or an election.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct QueueRow {
-    /// `lock`, `election` or `address`.
-    pub kind: &'static str,
-    pub name: String,
-    pub slots: u32,
-    pub holders: Vec<HolderRow>,
-    /// Number of callers that wait.
-    pub waiting: usize,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct HolderRow {
-    /// The host and the process.
-    pub owner: String,
-    /// The user's id, or `@RULE` behind an agent.
-    pub user: String,
-    pub token: u64,
-    /// How long it has held, such as `12s`. For a shared holder: since it has joined the queue.
-    pub held_for: String,
-    /// The description or the published value, after `shared` and the end of a timed lock.
-    pub info: String,
-    /// Replaces `info` while values are hidden.
-    pub info_without_value: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -117,69 +96,21 @@ pub struct LeaseRow {
     pub left: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct EventRow {
-    /// Time since the event, such as `12s`.
-    pub age: String,
-    /// The thing that has changed, such as `lock deploy`.
-    pub subject: String,
-    pub text: String,
-    /// Replaces `text` while values are hidden.
-    pub text_without_value: String,
-}
-
-struct Event {
-    at: Instant,
-    subject: String,
-    text: String,
-    text_without_value: String,
-}
-
 /// Remembers the last responses and the recent events.
-///
-/// - `last` is the last overview. It has no members until the daemon has responded.
-/// - `held` has exactly the holders of the last responses: by token, the subject of their events.
-/// - `events` has at most [`EVENTS_MAX`] events. The newest one is the first.
 #[derive(Default)]
 pub struct Observations {
+    /// The last overview. It has no members until the daemon has responded.
     last: Overview,
-    held: BTreeMap<u64, String>,
-    events: VecDeque<Event>,
+    responded_at: Option<Instant>,
+    locks: LastListing,
+    elections: LastListing,
+    events: Events,
 }
 
 impl Observations {
     /// Remembers changes of keys.
     pub fn record_changes(&mut self, changes: &[WatchEvent], now: Instant) {
-        // Only the last changes of a large transaction would be shown.
-        for change in &changes[changes.len().saturating_sub(EVENTS_MAX)..] {
-            let key = &change.record.key;
-            let value = change.record.value.as_deref().unwrap_or_default();
-            let subject = format!("key {}", preview(key, PREVIEW_CHARS_MAX));
-
-            match (change.kind, describe(key, value)) {
-                (WatchEventKind::Delete, _) => self.record(subject, "deleted", now),
-                (WatchEventKind::Put, Some(sentence)) => {
-                    self.record(sentence.subject, sentence.predicate, now);
-                }
-                (WatchEventKind::Put, None) => self.remember(Event {
-                    at: now,
-                    subject,
-                    text: format!("= {}", preview(value, PREVIEW_CHARS_MAX)),
-                    text_without_value: "changed".to_owned(),
-                }),
-            }
-        }
-    }
-
-    /// Remembers an event whose text contains no value.
-    fn record(&mut self, subject: String, text: impl Into<String>, at: Instant) {
-        let text = text.into();
-        self.remember(Event { at, subject, text_without_value: text.clone(), text });
-    }
-
-    fn remember(&mut self, event: Event) {
-        self.events.push_front(event);
-        self.events.truncate(EVENTS_MAX);
+        self.events.record_changes(changes, now);
     }
 
     /// Returns the state of the cluster after these responses, and remembers what has changed.
@@ -200,94 +131,38 @@ impl Observations {
             overview.notes.extend(drained_line(all));
         }
 
-        let mut holders = BTreeMap::new();
-        let clock = (now, responses.status.time_ms);
-        for lock in locks.iter().flat_map(|response| &response.locks) {
-            let row = self.queue("lock", &lock.name, &lock.holders, &mut holders, clock);
-            overview.queues.push(QueueRow {
-                slots: lock.slots,
-                waiting: lock.waiters.len(),
-                ..row
-            });
-        }
-        for election in elections.iter().flat_map(|response| &response.elections) {
-            let leader = election.leader.as_slice();
-            let row = self.queue("election", &election.name, leader, &mut holders, clock);
-            let row = QueueRow { waiting: election.candidates.len(), ..row };
-            let address = address_row(&row, &election.name, services);
-            overview.queues.push(row);
-            overview.queues.extend(address);
-        }
-        self.replace_holders(holders, now);
+        let locks = locks.map(Listing::of_locks).unwrap_or_default();
+        let elections = elections.map(Listing::of_elections).unwrap_or_default();
+        overview.queues_cut.extend(locks.cut_note("locks", "lock --list"));
+        overview.queues_cut.extend(elections.cut_note("elections", "elect --list"));
 
-        let leases = leases.iter().flat_map(|response| &response.leases);
-        overview.leases_at_risk = leases.filter_map(lease_at_risk).collect();
+        let is_current = overview.outdated.is_none();
+        let moment = Moment { now, now_ms: responses.status.time_ms, is_current };
+        let events = &mut self.events;
+        overview.queues = self.locks.replace("lock", locks, &[], moment, events);
+        let elections = self.elections.replace("election", elections, services, moment, events);
+        overview.queues.extend(elections);
+
+        if let Ok(LeasesAnswer { leases, more, .. }) = leases {
+            overview.leases_at_risk = leases.iter().filter_map(lease_at_risk).collect();
+            overview.leases_cut =
+                more.then(|| format!("Only the first {} leases were examined.", leases.len()));
+        }
 
         self.compare_members(&overview, now);
-        overview.events = self.event_rows(now);
+        overview.events = self.events.rows(now);
         self.last = overview.clone();
+        self.responded_at = Some(now);
         overview
     }
 
     /// Returns the last overview after the daemon has not responded for this reason.
     pub fn unavailable(&mut self, error: &Error, now: Instant) -> Overview {
-        let events = self.event_rows(now);
         self.last.unavailable = Some(error.to_string());
-        Overview { events, ..self.last.clone() }
-    }
-
-    /// Returns the row of a queue without its `waiting`. Moves its holders from the last responses
-    /// to `holders`, and records new ones. The clock is read in two ways: here, and by the daemon
-    /// in milliseconds since 1970.
-    fn queue(
-        &mut self,
-        kind: &'static str,
-        name: &[u8],
-        places: &[Place],
-        holders: &mut BTreeMap<u64, String>,
-        (now, now_ms): (Instant, u64),
-    ) -> QueueRow {
-        let name = preview(name, PREVIEW_CHARS_MAX);
-        let mut rows = Vec::new();
-        for place in places {
-            let timed = &place.timed;
-            let owner = owner(place.node.as_deref(), place.pid);
-            let subject = self.held.remove(&place.token).unwrap_or_else(|| {
-                let subject = format!("{kind} {name}");
-                if !self.last.members.is_empty() {
-                    self.record(subject.clone(), format!("held by {owner}"), now);
-                }
-                subject
-            });
-            holders.insert(place.token, subject);
-            let since_ms = place.since_ms.or(place.joined_ms);
-            let held_for = since_ms.map(|since| now_ms.saturating_sub(since));
-            let held_for =
-                held_for.map(|time| age(Duration::from_millis(time))).unwrap_or_default();
-
-            let value = place.value.as_deref();
-            let end = timed.map(|timed| countdown(timed, now_ms));
-            rows.push(HolderRow {
-                owner,
-                user: user(place),
-                token: place.token,
-                held_for,
-                info: info(place, end.clone(), value),
-                info_without_value: info(place, end, None),
-            });
-        }
-        QueueRow { kind, name, slots: 1, holders: rows, waiting: 0 }
-    }
-
-    /// Replaces the holders of the last responses by the current ones. Records the queues that
-    /// nobody holds any more.
-    fn replace_holders(&mut self, holders: BTreeMap<u64, String>, now: Instant) {
-        let gone = std::mem::replace(&mut self.held, holders);
-        for subject in gone.into_values() {
-            if !self.held.values().any(|held| *held == subject) {
-                self.record(subject, "free", now);
-            }
-        }
+        let outdated = self.responded_at.map(|at| {
+            format!("What follows is the state of {} ago.", age(now.saturating_duration_since(at)))
+        });
+        Overview { outdated, no_majority: None, events: self.events.rows(now), ..self.last.clone() }
     }
 
     /// Records changes of the leader and of the connections.
@@ -297,18 +172,22 @@ impl Observations {
             return;
         }
 
+        let mut record = |subject: String, text: &str| {
+            self.events.record(Topic::Members, subject, text, now);
+        };
         if last.unavailable.is_some() {
-            self.record(format!("node {}", overview.node), "answers again", now);
+            record(format!("node {}", overview.node), "answers again");
         }
         for member in &overview.members {
             let before = last.members.iter().find(|before| before.name == member.name);
             let text = match (before.map(|before| before.connected), member.connected) {
+                (Some(Some(true)), Some(false)) if member.hangs => "does not respond",
                 (Some(Some(true)), Some(false)) => "connection lost",
                 (Some(Some(false)), Some(true)) => "connected again",
                 (None, _) => "new member",
                 _ => continue,
             };
-            self.record(format!("node {}", member.name), text, now);
+            record(format!("node {}", member.name), text);
         }
 
         let text = match &overview.leader {
@@ -316,25 +195,16 @@ impl Observations {
             None => "has no leader".to_owned(),
         };
         if last.leader != overview.leader || (last.term != overview.term && last.leader.is_some()) {
-            self.record("cluster".to_owned(), text, now);
+            record("cluster".to_owned(), &text);
         }
-    }
-
-    fn event_rows(&self, now: Instant) -> Vec<EventRow> {
-        let row = |event: &Event| EventRow {
-            age: age(now.saturating_duration_since(event.at)),
-            subject: event.subject.clone(),
-            text: event.text.clone(),
-            text_without_value: event.text_without_value.clone(),
-        };
-        self.events.iter().map(row).collect()
     }
 }
 
 /// Returns an overview with the status of the node, and with all problems.
 pub(crate) fn status_overview(status: &StatusAnswer, services: &[ServiceView]) -> Overview {
-    let (notices, faults): (Vec<_>, Vec<_>) =
-        problems(status, services).into_iter().partition(|it| it.severity == Severity::Notice);
+    let (notices, faults): (Vec<_>, Vec<_>) = grouped(problems(status, services))
+        .into_iter()
+        .partition(|it| it.severity == Severity::Notice);
     let lines = |problems: Vec<HealthProblem>| {
         let shown = problems.iter().take(PROBLEMS_MAX).map(|it| escaped(it.detail.as_bytes()));
         let more = problems.len().saturating_sub(PROBLEMS_MAX);
@@ -352,7 +222,8 @@ pub(crate) fn status_overview(status: &StatusAnswer, services: &[ServiceView]) -
         leader: status.leader.clone(),
         term: status.term,
         revision: status.revision,
-        outdated: crate::commands::node::is_outdated(status).then_some(OUT_OF_DATE),
+        outdated: is_outdated(status).then(|| OUT_OF_DATE.to_owned()),
+        no_majority: no_majority(status),
         members,
         problems: lines(faults),
         notes: lines(notices),
@@ -362,15 +233,13 @@ pub(crate) fn status_overview(status: &StatusAnswer, services: &[ServiceView]) -
 
 fn member_row(status: &StatusAnswer, member: &MemberView) -> MemberRow {
     let is_self = member.incarnation == status.incarnation;
-    let link = status.links.iter().find(|link| link.name == member.name);
-    let connected = match (is_self, member.active) {
-        (true, _) => Some(true),
-        (false, Some(false)) => Some(false),
-        (false, _) => link.map(|link| link.connected),
-    };
+    let connected = responds(status, member);
+    let has_link = status.links.iter().any(|link| link.name == member.name && link.connected);
     // A new leader does not know yet how far an unresponsive member has replicated.
     let matched = member.matched_index.filter(|index| *index > 0);
     let applied = if is_self { Some(status.applied_index) } else { matched };
+    // Without a leader, the node does not know what is committed.
+    let applied = applied.filter(|_| status.leader.is_some());
     MemberRow {
         name: member.name.clone(),
         role: match member.role {
@@ -380,6 +249,7 @@ fn member_row(status: &StatusAnswer, member: &MemberView) -> MemberRow {
         },
         address: member.address.clone(),
         connected,
+        hangs: has_link && connected == Some(false),
         lag: applied.map(|applied| status.commit_index.saturating_sub(applied)),
     }
 }
@@ -400,32 +270,9 @@ fn lease_at_risk(lease: &LeaseView) -> Option<LeaseRow> {
     })
 }
 
-fn owner(node: Option<&str>, pid: Option<u32>) -> String {
+pub(super) fn owner(node: Option<&str>, pid: Option<u32>) -> String {
     let node = node.unwrap_or("a removed node");
     pid.map_or_else(|| node.to_owned(), |pid| format!("{node}, process {pid}"))
-}
-
-fn user(place: &Place) -> String {
-    let uid = place.uid.map(|uid| uid.to_string());
-    agent_rule(place.node.as_deref()).or(uid).unwrap_or_default()
-}
-
-/// Says when a timed lock ends. One that outlasts its granted time waits for its lease to expire.
-fn countdown(timed: Timed, now_ms: u64) -> String {
-    let left = |at_ms: u64| age(Duration::from_millis(at_ms.saturating_sub(now_ms)));
-    match (timed.ends_at_ms, timed.expires_at_ms) {
-        (Some(end), _) if now_ms <= end => format!("timed, ends in {}", left(end)),
-        (_, Some(expiry)) => format!("timed, overdue, expires in {}", left(expiry)),
-        (_, None) => "timed".to_owned(),
-    }
-}
-
-fn info(place: &Place, end: Option<String>, value: Option<&[u8]>) -> String {
-    let shared = (place.mode == Some(Mode::Shared)).then(|| "shared".to_owned());
-    let texts = [value.unwrap_or_default(), place.info.as_bytes()];
-    let texts = texts.into_iter().filter(|text| !text.is_empty());
-    let texts = texts.map(|text| preview(text, PREVIEW_CHARS_MAX));
-    shared.into_iter().chain(end).chain(texts).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats a time in its largest unit: `12s`, `3m`, `5h`, `2d`.
@@ -436,22 +283,6 @@ pub(crate) fn age(time: Duration) -> String {
         secs @ ..86_400 => format!("{}h", secs / 3_600),
         secs => format!("{}d", secs / 86_400),
     }
-}
-
-/// Returns the row of a virtual IP, if `row` shows the election of a service that has one.
-fn address_row(row: &QueueRow, election: &[u8], services: &[ServiceView]) -> Option<QueueRow> {
-    let mut with_address = services.iter().filter(|service| service.address.is_some());
-    let service = with_address.find(|service| service.id().to_string().as_bytes() == election)?;
-    let address = preview(service.address.as_ref()?.as_bytes(), PREVIEW_CHARS_MAX);
-
-    let name = preview(service.name.as_bytes(), PREVIEW_CHARS_MAX);
-    let mut row = QueueRow { kind: "address", name, ..row.clone() };
-    for holder in &mut row.holders {
-        // Unlike a value, an address is never hidden.
-        holder.info.clone_from(&address);
-        holder.info_without_value.clone_from(&address);
-    }
-    Some(row)
 }
 
 /// Formats the first `chars_max` characters of a text on one line.
@@ -522,28 +353,13 @@ mod tests {
             .collect();
         let wanted = [("n1", "leader", Some(true), None), ("n2", "voter", Some(true), Some(2))];
         assert_eq!(members, wanted);
-        assert_eq!(overview.queues[0].holders[0].owner, "n1, process 4");
+        assert_eq!(overview.queues[0].holders[0].entry.owner, "n1, process 4");
         let late: Vec<_> =
             overview.leases_at_risk.iter().map(|lease| (&*lease.lease, &*lease.left)).collect();
         assert_eq!(late, [("b", "3s"), ("c", "lost")]);
         assert_eq!(overview.problems, ["the elections cannot be shown: not allowed"]);
         assert!(overview.events.is_empty());
         assert_eq!(overview.queues[0].holders[0].held_for, "1m");
-    }
-
-    #[test]
-    fn a_timed_lock_counts_down_to_its_end_and_then_to_its_expiry() {
-        for (timed, wanted) in [
-            (Timed::new(100_000, 300_000), "timed, ends in 5s"),
-            (Timed::new(90_000, 300_000), "timed, overdue, expires in 3m"),
-            (Timed::default(), "timed"),
-        ] {
-            let mut responses = responses(json!("n1"), true, 4);
-            responses.locks.as_mut().unwrap().locks[0].holders[0].timed = Some(timed);
-            let overview = Observations::default().overview(responses, Instant::now());
-            let holder = &overview.queues[0].holders[0];
-            assert_eq!([&holder.info, &holder.info_without_value], [wanted; 2]);
-        }
     }
 
     #[test]
@@ -555,6 +371,7 @@ mod tests {
         observations.overview(responses(Value::Null, false, 4), after(1));
         let unavailable = observations.unavailable(&Error::Broken { detail: "x".into() }, after(2));
         assert!(unavailable.unavailable.is_some() && unavailable.members.len() == 2);
+        assert_eq!(unavailable.outdated.unwrap(), "What follows is the state of 1s ago.");
         let mut without_locks = responses(json!("n2"), false, 6);
         without_locks.locks.as_mut().unwrap().locks.clear();
         observations.overview(without_locks, after(3));

@@ -20,8 +20,10 @@ use super::overview::{Observations, Overview, Responses};
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Shortest time between two rounds. A busy lock changes more often than a person can see.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The pause after a round takes at least this many times as long as the round.
+/// The pause after a round takes this many times as long as the round.
 const PAUSE_FACTOR: u32 = 5;
+/// With the time limit of a round, this keeps a view from getting older than the page accepts.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Time limit for a round. After that, the daemon counts as unavailable.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a watch that has failed starts again.
@@ -83,7 +85,7 @@ impl OverviewReader {
 
     async fn until_due(&mut self) {
         let Some((started, ended)) = self.last_round else { return };
-        let pause = (ended - started) * PAUSE_FACTOR;
+        let pause = ((ended - started) * PAUSE_FACTOR).min(PAUSE_MAX);
         let soonest = ended + pause.max(INTERVAL_MIN);
         let mut due = ended + pause.max(INTERVAL);
         loop {
@@ -135,7 +137,7 @@ struct Changes {
     watch: Watch,
     /// The time at which the watch starts again after an error. `None`: the watch runs.
     starts_at: Option<Instant>,
-    /// The last error that ended the watch.
+    /// The error that ended the watch, until it runs again.
     failure: Option<Error>,
 }
 
@@ -154,7 +156,11 @@ impl Changes {
                 self.watch = start_watch(&self.client, self.prefix);
                 self.starts_at = None;
             }
-            match self.watch.step().await {
+            let step = self.watch.step().await;
+            if matches!(step, Ok(WatchStep::Message(_))) {
+                self.failure = None;
+            }
+            match step {
                 Ok(WatchStep::Message(WatchMessage::Changes { events, .. })) => return events,
                 Ok(WatchStep::Message(WatchMessage::Leader { .. }) | WatchStep::Interrupted(_)) => {
                     return Vec::new();

@@ -35,6 +35,8 @@ pub struct Size {
 pub enum Style {
     Alert,
     Heading,
+    /// The line may no longer be true.
+    Outdated,
     Plain,
 }
 
@@ -131,6 +133,7 @@ fn frame(lines: &[Line], rows: usize, columns: usize) -> String {
         let style = match line.style {
             Style::Alert => "\x1b[1;31m",
             Style::Heading => "\x1b[1m",
+            Style::Outdated => "\x1b[2m",
             Style::Plain => "",
         };
         let text: String = line.text.chars().take(columns).collect();

@@ -5,8 +5,10 @@ use std::io::{self, IsTerminal};
 use quorumd_supervisor::exit::{Failure, SUCCESS};
 use quorumd_supervisor::signals::{Signals, ends_waiting, status_of};
 
-use super::overview::{EventRow, HolderRow, LeaseRow, MemberRow, Overview, QueueRow};
+use super::events::{EventRow, Topic};
+use super::overview::{LeaseRow, MemberRow, Overview};
 use super::overview_reader::OverviewReader;
+use super::queues::{HolderRow, QueueRow};
 use super::screen::{Key, Line, Screen, Size, Style};
 use crate::commands::services::list::ServiceRow;
 use crate::output::{Output, table};
@@ -113,25 +115,52 @@ impl Page {
     fn add_overview(&mut self, overview: &Overview, values: Values) {
         self.add_heading(overview);
 
+        let first = self.lines.len();
+        self.add_lists(overview, values);
+        if overview.outdated.is_some() {
+            let lines = self.lines[first..].iter_mut().filter(|line| line.style == Style::Plain);
+            lines.for_each(|line| line.style = Style::Outdated);
+        }
+    }
+
+    fn add_lists(&mut self, overview: &Overview, values: Values) {
         if !overview.services.is_empty() {
             let services = overview.services.iter().map(service_cells).collect();
             self.add_list(&ServiceRow::HEAD, services, Overflow::Wrap, "");
         }
 
-        let members = overview.members.iter().map(|it| member_cells(&overview.node, it)).collect();
+        let members = overview.members.iter().map(|it| member_cells(overview, it)).collect();
         let head = ["MEMBER", "ROLE", "CONNECTION", "LAG", "ADDRESS"];
         self.add_list(&head, members, Overflow::Cut, "no members");
 
         let queues = overview.queues.iter().flat_map(|it| queue_cells(it, values)).collect();
         let head = ["LOCK OR ELECTION", "HELD BY", "FOR", "TOKEN", "WAITING", "USER", "INFO"];
         self.add_list(&head, queues, Overflow::Wrap, "no locks or elections to show");
+        for note in &overview.queues_cut {
+            self.add_wrapped(Style::Plain, note);
+        }
 
         let leases = overview.leases_at_risk.iter().map(lease_cells).collect();
         let head = ["LEASE AT RISK", "OWNER", "LEFT", "INFO"];
         self.add_list(&head, leases, Overflow::Wrap, "no lease is at risk");
+        if let Some(note) = &overview.leases_cut {
+            self.add_wrapped(Style::Plain, note);
+        }
 
-        let events = overview.events.iter().map(|it| event_cells(it, values)).collect();
-        self.add_list(&["AGE", "EVENT"], events, Overflow::Wrap, "no events yet");
+        if overview.events.is_empty() {
+            self.add_list(&[], Vec::new(), Overflow::Wrap, "no events yet");
+        }
+        for (topic, head) in [
+            (Topic::Members, "MEMBER EVENT"),
+            (Topic::Queues, "LOCK EVENT"),
+            (Topic::Keys, "KEY EVENT"),
+        ] {
+            let events = overview.events.iter().filter(|event| event.topic == topic);
+            let events: Vec<Row> = events.map(|it| event_cells(it, values)).collect();
+            if !events.is_empty() {
+                self.add_list(&["AGE", head], events, Overflow::Wrap, "");
+            }
+        }
     }
 
     /// Adds the name of the cluster, its problems and its notes.
@@ -147,7 +176,7 @@ impl Page {
         if let Some(reason) = &overview.unavailable {
             self.add_wrapped(Style::Alert, &format!("no answer: {reason}"));
         }
-        if let Some(warning) = overview.outdated {
+        for warning in overview.no_majority.iter().chain(&overview.outdated) {
             self.add_wrapped(Style::Alert, warning);
         }
         for problem in &overview.problems {
@@ -235,10 +264,15 @@ fn event_cells(event: &EventRow, values: Values) -> Row {
     (Style::Plain, [&event.age, &event.subject, text].map(Clone::clone).to_vec())
 }
 
-fn member_cells(node: &str, member: &MemberRow) -> Row {
+fn member_cells(overview: &Overview, member: &MemberRow) -> Row {
+    // A member that hangs is noticed only some seconds after the leader is lost.
+    let is_unconfirmed = overview.outdated.is_some() && overview.no_majority.is_none();
     let (style, connection) = match member.connected {
-        _ if member.name == node => (Style::Plain, "this node"),
+        _ if member.name == overview.node => (Style::Plain, "this node"),
+        _ if overview.unavailable.is_some() => (Style::Plain, "unknown"),
+        Some(true) if is_unconfirmed => (Style::Plain, "unknown"),
         Some(true) => (Style::Plain, "connected"),
+        Some(false) if member.hangs => (Style::Alert, "does not respond"),
         Some(false) => (Style::Alert, "lost"),
         None => (Style::Plain, ""),
     };
@@ -257,19 +291,26 @@ fn queue_cells(queue: &QueueRow, values: Values) -> Vec<Row> {
     }
     let row = |(at, holder): (usize, &HolderRow)| {
         let (name, waiting) = if at == 0 { (&*name, &*waiting) } else { ("", "") };
-        let token = holder.token.to_string();
+        let HolderRow { entry, held_for } = holder;
+        let token = entry.token.to_string();
         let info = match values {
-            Values::Hidden => &holder.info_without_value,
-            Values::Shown => &holder.info,
+            Values::Hidden => &entry.info_without_value,
+            Values::Shown => &entry.info,
         };
-        let cells = [name, &holder.owner, &holder.held_for, &token, waiting, &holder.user, info];
-        (Style::Plain, cells.map(str::to_owned).to_vec())
+        let (style, info) = match &entry.warning {
+            Some(warning) if info.is_empty() => (Style::Alert, warning.clone()),
+            Some(warning) => (Style::Alert, format!("{warning}; {info}")),
+            None => (Style::Plain, info.clone()),
+        };
+        let cells = [name, &entry.owner, held_for, &token, waiting, &entry.user, &info];
+        (style, cells.map(str::to_owned).to_vec())
     };
     queue.holders.iter().enumerate().map(row).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::queues::EntryRow;
     use super::*;
 
     fn text(overview: &Overview, rows_max: usize) -> String {
@@ -352,21 +393,42 @@ v: show values    q: quit    lines that do not fit: 10
     }
 
     #[test]
+    fn an_old_state_is_dimmed_and_names_no_member_as_connected() {
+        let member = MemberRow {
+            name: "n2".to_owned(),
+            role: "voter",
+            address: "h:1".to_owned(),
+            connected: Some(true),
+            hangs: false,
+            lag: None,
+        };
+        let outdated = Some("This is old.".to_owned());
+        let overview = Overview { outdated, members: vec![member], ..Overview::default() };
+        let lines = screen_lines(&overview, Values::Hidden, Size { rows: 24, columns: 80 });
+        let line = lines.iter().find(|line| line.text.starts_with("n2")).unwrap();
+        assert_eq!(line.style, Style::Outdated);
+        assert!(line.text.contains("unknown"), "{line:?}");
+    }
+
+    #[test]
     fn every_list_has_a_table_or_a_sentence() {
         let member = |name: &str, role, connected, lag| MemberRow {
             name: name.to_owned(),
             role,
             address: "h:1".to_owned(),
             connected: Some(connected),
+            hangs: false,
             lag,
         };
         let holder = |token| HolderRow {
-            owner: format!("n1, process {token}"),
-            user: "0".to_owned(),
-            token,
+            entry: EntryRow {
+                owner: format!("n1, process {token}"),
+                user: "0".to_owned(),
+                token,
+                warning: (token == 5).then(|| "being taken over".to_owned()),
+                ..EntryRow::default()
+            },
             held_for: "3s".to_owned(),
-            info: String::new(),
-            info_without_value: String::new(),
         };
         let queue = QueueRow {
             kind: "lock",
@@ -374,8 +436,10 @@ v: show values    q: quit    lines that do not fit: 10
             slots: 2,
             holders: vec![holder(4), holder(5)],
             waiting: 1,
+            waiters: Vec::new(),
         };
         let event = |text: &str| EventRow {
+            topic: Topic::Keys,
             age: "1s".to_owned(),
             subject: "key a".to_owned(),
             text: text.to_owned(),
@@ -392,6 +456,7 @@ v: show values    q: quit    lines that do not fit: 10
                 member("n2", "voter", false, None),
             ],
             queues: vec![queue],
+            queues_cut: vec!["The list is cut.".to_owned()],
             events: vec![event("= 1"), event("deleted"), event("= 0")],
             problems: vec!["the disk is full".to_owned()],
             ..Overview::default()
@@ -406,13 +471,14 @@ n2      voter   lost             h:1
 
 LOCK OR ELECTION  HELD BY        FOR  TOKEN  WAITING  USER  INFO
 lock l            n1, process 4  3s   4      1        0
-                  n1, process 5  3s   5               0
+                  n1, process 5  3s   5               0     being taken over
+The list is cut.
 
 no lease is at risk
 
-AGE  EVENT
-1s   key a  = 1
-1s   key a  deleted
+AGE  KEY EVENT
+1s   key a      = 1
+1s   key a      deleted
 and 1 more
 ";
         assert_eq!(text(&overview, 2), wanted);

@@ -23,29 +23,25 @@ use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::channel::Channel;
 use hyper::body::{Frame, Incoming};
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use quorumd_base::lock;
-use quorumd_client::{Client, ListOptions, ReadOptions, Record, StatusAnswer};
+use quorumd_client::{Client, StatusAnswer};
 use quorumd_supervisor::exit::Failure;
 use quorumd_support::os::{make_stdout_private, random_bytes};
-use quorumd_support::terminal::{escaped, print_note};
+use quorumd_support::terminal::print_note;
 use serde::Serialize;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::overview::{Overview, preview};
+use super::key_browser::read_page;
+use super::overview::Overview;
 use super::overview_reader::OverviewReader;
-use super::own_records::describe;
 use crate::commands::cluster::problem_codes;
 use crate::commands::node::free_space;
 use crate::http_server::serve;
 use crate::session::Session;
 
 const PAGE: &str = include_str!("ui.html");
-/// Number of keys on a page of the key browser.
-const KEYS_ON_PAGE: u64 = 100;
-/// Maximum number of characters of a value in the key browser.
-const VALUE_CHARS_MAX: usize = 2_000;
+const SCRIPT: &str = include_str!("ui.js");
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -204,25 +200,11 @@ impl Server {
         response(StatusCode::OK, "application/json", json_line(&answer))
     }
 
-    /// Returns a page of keys. The query is the prefix, and after `&` the last key of the page
-    /// before, both percent-encoded.
     async fn keys(&self, query: &str) -> Response<Channel<Bytes>> {
-        let (prefix, after) = query.split_once('&').unwrap_or((query, ""));
-        let decoded = |text: &str| Bytes::from(percent_decode_str(text).collect::<Vec<u8>>());
-        let options = ListOptions {
-            limit: Some(KEYS_ON_PAGE),
-            start_after: Some(decoded(after)).filter(|after| !after.is_empty()),
-            read: ReadOptions::local(),
-            ..ListOptions::default()
-        };
-        let list = match self.client.list(decoded(prefix), &options).await {
-            Ok(list) => list,
-            Err(error) => return refusal(StatusCode::BAD_GATEWAY, &error.to_string()),
-        };
-        let last = if list.more { list.keys.last() } else { None };
-        let next = last.map(|last| percent_encode(&last.key, NON_ALPHANUMERIC).to_string());
-        let answer = KeysPage { keys: list.keys.iter().map(KeyRow::of).collect(), next };
-        response(StatusCode::OK, "application/json", json_line(&answer))
+        match read_page(&self.client, query).await {
+            Ok(page) => response(StatusCode::OK, "application/json", json_line(&page)),
+            Err(error) => refusal(StatusCode::BAD_GATEWAY, &error.to_string()),
+        }
     }
 }
 
@@ -250,36 +232,6 @@ impl MemberDetails {
     }
 }
 
-#[derive(Serialize)]
-struct KeysPage {
-    keys: Vec<KeyRow>,
-    /// The last key of this page, percent-encoded, if more keys follow.
-    next: Option<String>,
-}
-
-#[derive(Serialize)]
-struct KeyRow {
-    key: String,
-    value: String,
-    /// What the value says, if the key is one of quorumd's own records.
-    sentence: Option<String>,
-    revision: u64,
-    lease: Option<String>,
-}
-
-impl KeyRow {
-    fn of(record: &Record) -> Self {
-        let value = record.value.as_deref().unwrap_or_default();
-        Self {
-            key: escaped(&record.key),
-            value: preview(value, VALUE_CHARS_MAX),
-            sentence: describe(&record.key, value).map(|sentence| sentence.line()),
-            revision: record.mod_revision,
-            lease: record.lease.map(|lease| lease.to_string()),
-        }
-    }
-}
-
 /// Returns the code or key that a request contains.
 fn bearer(headers: &HeaderMap) -> Option<u128> {
     let value = headers.get(AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")?;
@@ -295,7 +247,8 @@ fn page() -> Response<Channel<Bytes>> {
          connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
          require-trusted-types-for 'script'"
     );
-    let mut response = response(StatusCode::OK, "text/html", PAGE.replace("NONCE", &nonce));
+    let page = PAGE.replace("NONCE", &nonce).replace("SCRIPT", SCRIPT);
+    let mut response = response(StatusCode::OK, "text/html", page);
     let policy = policy.parse().expect("the policy consists of visible ASCII characters");
     response.headers_mut().insert("content-security-policy", policy);
     response

@@ -1,18 +1,18 @@
-//! Tests the live views: who can read the page of `quorumctl ui`, what the page shows in Chromium,
-//! and what `quorumctl top` shows on a terminal.
+//! Tests the live views: who can read the page of `quorumctl ui`, and what `quorumctl top` shows on
+//! a terminal. `ui/page.rs` tests the page in a browser.
+
+mod browser;
+mod page;
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::os::unix::net::UnixStream;
-use std::process::{ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{ChildStdout, Command, Stdio};
 
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use serde_json::{Value, json};
-use tempfile::TempDir;
+use serde_json::json;
 
-use crate::support::harness::{Cluster, Options, Process, has, program, quorumctl, test_directory};
-use crate::support::harness::{leave_to_root, wait_until};
-use crate::support::http::{Answer, STREAM, ask, post, put, read_answer, request, send};
+use crate::support::harness::{Cluster, Options, Process, has, program, quorumctl, wait_until};
+use crate::support::http::{Answer, ask, post, put, read_answer};
 
 /// A running `quorumctl ui`.
 pub struct Ui {
@@ -20,17 +20,22 @@ pub struct Ui {
     host: String,
     /// The code of the link.
     code: String,
-    _process: Process,
+    process: Process,
 }
 
 impl Ui {
     pub fn start(command: &mut Command) -> Self {
-        let mut process = Process::spawn(command.arg("ui").stdout(Stdio::piped()));
+        Self::start_on(command, 0)
+    }
+
+    fn start_on(command: &mut Command, port: u16) -> Self {
+        command.args(["ui", "--port", &port.to_string()]);
+        let mut process = Process::spawn(command.stdout(Stdio::piped()));
         let mut link = String::new();
         BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut link).unwrap();
         let address = link.trim_end().strip_prefix("http://").unwrap();
         let (host, code) = address.split_once("/#").unwrap();
-        Self { host: host.to_owned(), code: code.to_owned(), _process: process }
+        Self { host: host.to_owned(), code: code.to_owned(), process }
     }
 
     fn link(&self) -> String {
@@ -266,124 +271,6 @@ fn top_shows_values_only_on_request() {
     }
 }
 
-/// Chromium, controlled by the DevTools protocol through a pipe: JSON messages that end with a zero
-/// byte. Dropping it ends Chromium.
-struct Browser {
-    requests: ChildStdin,
-    answers: BufReader<ChildStdout>,
-    session: Option<String>,
-    last_id: u64,
-    _process: Process,
-    _profile: TempDir,
-}
-
-impl Browser {
-    /// Starts Chromium. Returns `None` if it does not run for this user, because its sandbox needs
-    /// namespaces. The test is then left to root.
-    fn start() -> Option<Self> {
-        let profile = test_directory();
-        // Chromium reads requests from descriptor 3, and writes responses to descriptor 4.
-        let script = "exec chromium \"$@\" 3<&0 4>&1 </dev/null >/dev/null 2>&1";
-        let mut command = Command::new("sh");
-        command.args(["-c", script, "sh", "--headless", "--remote-debugging-pipe"]);
-        command.args(["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-sync"]);
-        command.args(["--disable-background-networking", "--disable-component-update"]);
-        command.arg(format!("--user-data-dir={}", profile.path().display()));
-        if rustix::process::geteuid().is_root() {
-            command.arg("--no-sandbox");
-        }
-        let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
-        let mut browser = Self {
-            requests: process.0.stdin.take().unwrap(),
-            answers: BufReader::new(process.0.stdout.take().unwrap()),
-            session: None,
-            last_id: 0,
-            _process: process,
-            _profile: profile,
-        };
-        if browser.try_call("Browser.getVersion", json!({})).is_none() {
-            leave_to_root("Chromium does not run for this user");
-            return None;
-        }
-        Some(browser)
-    }
-
-    /// Opens a page in a new tab. Later calls are about this tab.
-    fn open(&mut self, link: &str) {
-        let tab = self.call("Target.createTarget", json!({"url": link}));
-        let tab = json!({"targetId": tab["targetId"], "flatten": true});
-        let session = self.call("Target.attachToTarget", tab);
-        self.session = session["sessionId"].as_str().map(str::to_owned);
-    }
-
-    fn call(&mut self, method: &str, params: Value) -> Value {
-        self.try_call(method, params).expect("Chromium answers")
-    }
-
-    /// Sends a request and returns its result. Returns `None` if Chromium has ended.
-    fn try_call(&mut self, method: &str, params: Value) -> Option<Value> {
-        self.last_id += 1;
-        let mut request = json!({"id": self.last_id, "method": method, "params": params});
-        if let Some(session) = &self.session {
-            request["sessionId"] = json!(session);
-        }
-        self.requests.write_all(format!("{request}\0").as_bytes()).ok()?;
-        loop {
-            let mut message = Vec::new();
-            self.answers.read_until(0, &mut message).unwrap();
-            let message: Value = serde_json::from_slice(message.strip_suffix(b"\0")?).unwrap();
-            if message["id"] == self.last_id {
-                assert!(message["error"].is_null(), "{method}: {message}");
-                return Some(message["result"].clone());
-            }
-        }
-    }
-
-    /// Returns the text of an element, as the user sees it.
-    fn text(&mut self, element: &str) -> String {
-        let expression = format!("document.querySelector('{element}')?.innerText ?? ''");
-        let answer = self.call("Runtime.evaluate", json!({"expression": expression}));
-        answer["result"]["value"].as_str().unwrap_or_default().to_owned()
-    }
-
-    /// Runs a statement in the page.
-    fn run(&mut self, statement: &str) {
-        let result = self.call("Runtime.evaluate", json!({"expression": statement}));
-        assert!(result["exceptionDetails"].is_null(), "{statement}: {result}");
-    }
-
-    fn click(&mut self, element: &str) {
-        self.run(&format!("document.querySelector('{element}').click()"));
-    }
-
-    /// Waits until the text of an element contains `wanted`.
-    fn until_shown(&mut self, element: &str, wanted: &str) {
-        wait_until(&format!("{element} shows {wanted:?}"), || {
-            self.text(element).contains(wanted).then_some(())
-        });
-    }
-
-    /// Waits until the page names the current leader of these nodes. A starting browser can stall
-    /// the machine for long enough to cause an election.
-    fn until_leader_shown(&mut self, cluster: &Cluster, nodes: &[usize]) {
-        wait_until("the page shows the leader", || {
-            let wanted = format!("led by n{}", cluster.agreed_leader(nodes) + 1);
-            self.text("#leader").contains(&wanted).then_some(())
-        });
-    }
-}
-
-/// Text that would change the title of the page if the page parsed it as HTML.
-const HOSTILE: &str =
-    "<img src=x onerror=\"document.title='changed'\"><script>document.title='changed'</script>";
-
-/// Waits for a lock on a connection of its own. Returns the connection when the lock is requested.
-fn request_lock(cluster: &Cluster, node: usize, info: &str) -> BufReader<UnixStream> {
-    let body = json!({"info": info}).to_string();
-    let bytes = request("POST /v1/locks/deploy", STREAM, body.as_bytes());
-    BufReader::new(send(cluster.socket(node), &bytes).unwrap())
-}
-
 /// Reads a stream until a line contains `wanted`.
 fn until_line(stream: &mut impl BufRead, wanted: &str) {
     let mut line = String::new();
@@ -391,149 +278,4 @@ fn until_line(stream: &mut impl BufRead, wanted: &str) {
         line.clear();
         assert!(stream.read_line(&mut line).unwrap() > 0, "the stream ended before {wanted}");
     }
-}
-
-#[test]
-#[ignore = "slow"]
-fn the_page_shows_details_of_members_and_cuts_nothing_at_any_width() {
-    /// Shows long names and numbers, and returns the text of all that overflows or is broken.
-    const CUT: &str = r"{
-        const name = 'w'.repeat(63), number = 2 ** 53 - 1;
-        const holders = [{owner: name, held_for: '10s', token: number, info: name,
-            info_without_value: name}];
-        showOverview({...last.view, cluster: name, leader: name,
-            members: Array(9).fill({...last.view.members[0], name, address: name}),
-            queues: [{kind: 'lock', name, holders, waiting: 9999}]});
-        showKeys({keys: [{key: name, value: name, revision: number}]});
-        const lines = it => {
-            const range = new Range();
-            range.selectNodeContents(it);
-            return range.getClientRects().length;
-        };
-        const all = selector => [...document.querySelectorAll(selector)];
-        [...all('html, .member, .scroll, .number').filter(it => it.scrollWidth > it.clientWidth),
-         ...all('#members').filter(it => it.scrollHeight > it.clientHeight),
-         ...all('td').filter(it => it.innerText === '10s' && lines(it) > 1),
-        ].map(it => it.innerText).join()
-    }";
-    let Some(mut browser) = has(&["chromium"]).then(Browser::start).flatten() else { return };
-    let cluster = Cluster::start();
-    let ui = Ui::start(&mut quorumctl(cluster.socket(0)));
-    browser.open(&ui.link());
-    for detail in [env!("CARGO_PKG_VERSION"), "iB", "89 days left"] {
-        browser.until_shown(".member:last-child", detail);
-    }
-    for width in [320, 390, 900, 1_400] {
-        let size = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
-        browser.call("Emulation.setDeviceMetricsOverride", size);
-        let cut = browser.call("Runtime.evaluate", json!({"expression": CUT}));
-        assert_eq!(cut["result"]["value"], "", "at {width} pixels: {cut}");
-    }
-}
-
-/// Kills the leader and lets a lock change hands. Each time, the page must show what the daemon
-/// reports. Keys, values and descriptions contain HTML, which must stay text.
-#[test]
-#[ignore = "slow"]
-fn the_page_shows_a_new_leader_and_a_new_holder_without_a_reload() {
-    let Some(mut browser) = has(&["chromium"]).then(Browser::start).flatten() else { return };
-    let mut cluster = Cluster::start();
-    let leader = cluster.leader();
-    let [watched, other] = cluster.others(leader);
-    let key = percent_encode(HOSTILE.as_bytes(), NON_ALPHANUMERIC).to_string();
-    cluster.nodes[watched].put(&key, HOSTILE).expect(201);
-
-    let ui = Ui::start(&mut quorumctl(cluster.socket(watched)));
-    browser.open(&ui.link());
-    browser.until_leader_shown(&cluster, &[leader, watched, other]);
-    browser.until_shown("#records", HOSTILE);
-
-    let mut first = request_lock(&cluster, watched, HOSTILE);
-    until_line(&mut first, "held");
-    browser.until_shown("#queues", HOSTILE);
-    browser.until_shown("#queues", &format!("process {}, user ", std::process::id()));
-    let mut second = request_lock(&cluster, other, "the second holder");
-    until_line(&mut second, "waiting");
-    drop(first);
-    until_line(&mut second, "held");
-    browser.until_shown("#queues", "the second holder");
-
-    cluster.nodes[leader].kill();
-    browser.until_leader_shown(&cluster, &[watched, other]);
-    browser.until_shown("#members", "connection lost");
-    assert!(browser.text("title").contains("led by"), "the page ran HTML of a key");
-
-    cluster.nodes[watched].kill();
-    browser.until_shown("#live", "disconnected");
-    browser.until_shown("#outdated", "No connection. This is the state of ");
-    cluster.restart_node(leader);
-    cluster.restart_node(watched);
-    browser.until_shown("#live", "live");
-}
-
-#[test]
-fn the_page_shows_values_only_on_request() {
-    let Some(mut browser) = has(&["chromium"]).then(Browser::start).flatten() else { return };
-    let cluster = one_node();
-    let ui = Ui::start(&mut quorumctl(cluster.socket(0)));
-    browser.open(&ui.link());
-    until_watching(&cluster, || browser.text("#events"));
-    write_secrets(&cluster, HOSTILE);
-    let (of_key, of_leader) = (format!("key-{HOSTILE}"), format!("leader-{HOSTILE}"));
-
-    browser.until_shown("#queues", "billing");
-    browser.until_shown("#events", "app/password");
-    browser.until_shown("#records", "app/password");
-    let page = browser.text("body");
-    assert!(!page.contains("onerror"), "{page}");
-
-    // A click on a key shows only its own value.
-    browser.click("#records .key");
-    browser.until_shown("#records", &of_key);
-    assert_eq!(browser.text("body").matches(HOSTILE).count(), 1);
-
-    browser.click("#values");
-    browser.until_shown("#queues", &of_leader);
-    browser.until_shown("#events", &of_key);
-    assert!(browser.text("title").contains("led by"), "the page ran HTML of a value");
-
-    // This also hides the value of the key that was clicked.
-    browser.click("#values");
-    let page = browser.text("body");
-    assert!(!page.contains("onerror"), "{page}");
-}
-
-/// The real commands write the records, so that a change of their format fails here.
-#[test]
-#[ignore = "slow"]
-fn the_page_shows_the_records_of_quorumd_as_sentences() {
-    let Some(mut browser) = has(&["chromium"]).then(Browser::start).flatten() else { return };
-    let cluster = one_node();
-    let ui = Ui::start(&mut quorumctl(cluster.socket(0)));
-    browser.open(&ui.link());
-    until_watching(&cluster, || browser.text("#events"));
-
-    for (command, sentence) in [
-        ("once report --every 1d -- true", "job report succeeded on n1"),
-        ("once export --every 1d -- false", "job export failed on n1 with status 1"),
-        ("reboot slots 2", "reboot slots are all free"),
-    ] {
-        quorumctl(cluster.socket(0)).args(command.split(' ')).output().unwrap();
-        browser.until_shown("#events", sentence);
-        browser.until_shown("#records", sentence);
-    }
-    browser.click("#values");
-    let page = browser.text("body");
-    assert!(!page.contains('{'), "{page}");
-
-    browser.run("at('prefix').value = '_'; turnTo('')");
-    browser.until_shown("#records", "job export is unfit on n1: exit status 1");
-    let records = browser.text("#records");
-    assert!(!records.contains('{'), "{records}");
-
-    // A click on the key shows what is stored.
-    browser.run("at('prefix').value = 'quorumd-reboot'; turnTo('')");
-    browser.until_shown("#records", "reboot slots");
-    browser.click("#records .key");
-    browser.until_shown("#records", r#"{"slots":{"default":2}"#);
 }

@@ -7,8 +7,8 @@ use http::StatusCode;
 use quorumd_base::{Epoch, NodeId, Revision};
 use quorumd_client::messages::health::{HealthCode, Severity};
 use quorumd_client::messages::{
-    CertificateView, HealthNote, HexId, Incarnation, LinkView, NodeRole, NodeState, SnapshotView,
-    StatusAnswer, StorageView,
+    CertificateView, HealthNote, HexId, Incarnation, LinkView, MemberView, NodeRole, NodeState,
+    SnapshotView, StatusAnswer, StorageView,
 };
 use quorumd_engine::replica::{Role, SnapshotPhase, SnapshotStatus};
 use quorumd_support::os::millis_since_1970;
@@ -120,7 +120,7 @@ fn status_view(node: &Node, status: &NodeStatus) -> StatusAnswer {
         bound_processes: 0,
         digest: HexId(status.digest),
         pending: replica.pending as u64,
-        members: member_views(status),
+        members: members(status),
         links: links(node, status).map(link_view).collect(),
         snapshots: replica.snapshots.iter().map(|it| snapshot_view(status, it)).collect(),
         health: Vec::new(),
@@ -139,6 +139,20 @@ fn status_view(node: &Node, status: &NodeStatus) -> StatusAnswer {
         certificates: status.certificates.iter().map(certificate_view).collect(),
         time_ms: millis_since_1970(SystemTime::now()),
     }
+}
+
+fn members(status: &NodeStatus) -> Vec<MemberView> {
+    let mut members = member_views(status);
+    for link in status.links.iter().filter(|link| hangs_without_leader(status, link)) {
+        let named = members.iter_mut().filter(|it| it.incarnation.0 == link.node.get());
+        named.for_each(|member| member.active = Some(false));
+    }
+    members
+}
+
+/// The leader reports the members that hang. Without a leader, only their silent links show them.
+pub(super) fn hangs_without_leader(status: &NodeStatus, link: &PeerStatus) -> bool {
+    status.replica.leader.is_none() && link.is_silent
 }
 
 fn certificate_view(certificate: &Expiry) -> CertificateView {

@@ -9,7 +9,7 @@ use quorumd_engine::replica::Role;
 
 use super::agent_report::AgentReport;
 use super::headroom::{self, Reading};
-use super::status::links;
+use super::status::{hangs_without_leader, links};
 use super::{identity, rivals, supervisors};
 use crate::api::context::services::Services;
 use crate::api::context::views::node_name;
@@ -199,7 +199,9 @@ fn unreachable_peers(node: &Node, status: &NodeStatus) -> BTreeSet<String> {
     let describe = |link: &PeerStatus| {
         let reason = if link.connected.is_none() {
             link.last_error.map_or("not connected yet".to_owned(), |error| error.to_string())
-        } else if silent.contains(&link.node) && !status.replica.cannot_write.contains(&link.node) {
+        } else if hangs_without_leader(status, link)
+            || (silent.contains(&link.node) && !status.replica.cannot_write.contains(&link.node))
+        {
             "it is connected, but does not respond".to_owned()
         } else {
             return None;
