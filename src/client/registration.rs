@@ -33,6 +33,8 @@ struct RegisteredKey {
     value: Bytes,
     ttl: Duration,
     lease: Option<HexId>,
+    /// The lease under which the key was last written.
+    written_under: Option<HexId>,
 }
 
 impl Client {
@@ -45,7 +47,14 @@ impl Client {
         ttl: Duration,
     ) -> Result<Registration, Error> {
         let (key, value) = (Bytes::copy_from_slice(key.as_ref()), value.into());
-        let mut registered = RegisteredKey { client: self.clone(), key, value, ttl, lease: None };
+        let mut registered = RegisteredKey {
+            client: self.clone(),
+            key,
+            value,
+            ttl,
+            lease: None,
+            written_under: None,
+        };
         let (open, closed) = oneshot::channel();
         let (report, first_write) = oneshot::channel();
 
@@ -95,7 +104,12 @@ impl RegisteredKey {
                 renewed => _ = renewed?,
             }
         }
-        if self.client.get(&self.key).await?.is_none() {
+        let is_missing = match self.client.get(&self.key).await {
+            // A caller that may only write still learns that its lease has ended.
+            Err(error) if error.code() == Some(Code::Forbidden) => self.lease != self.written_under,
+            record => record?.is_none(),
+        };
+        if is_missing {
             self.write(PutCondition::Absent).await?;
         }
         Ok(())
@@ -109,7 +123,9 @@ impl RegisteredKey {
             self.lease = Some(self.send_with_pid::<LeaseAnswer>(grant).await?.lease);
         }
         let options = PutOptions { condition, lease: self.lease, ..PutOptions::default() };
-        self.client.put_with(&self.key, self.value.clone(), &options).await.map(drop)
+        self.client.put_with(&self.key, self.value.clone(), &options).await?;
+        self.written_under = self.lease;
+        Ok(())
     }
 
     /// A sidecar of 0.7.0 refuses `pid`. The key then lasts for its TTL after an exit.

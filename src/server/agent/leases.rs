@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::StatusCode;
 use http_body_util::Either;
 use quorumd_base::{LeaseId, Span};
 use quorumd_client::messages::HexId;
@@ -57,7 +58,9 @@ fn report_exit(grants: Arc<Grants>, uplink: &Arc<Uplink>, lease: LeaseId, ttl: D
     let report = Call::delete(format!("{EXITS_PATH}/{}", HexId(lease.get())));
     let delivery = uplink.clone().release(report, Span::from_duration(ttl));
     uplink.owe(async move {
-        delivery.await;
-        grants.linger.note_end(lease, &grants.candidates.uplink);
+        // A lease that has a lock stays, and its holder still needs this agent.
+        if delivery.await == Some(StatusCode::OK) {
+            grants.linger.note_end(lease, &grants.candidates.uplink);
+        }
     });
 }

@@ -56,6 +56,8 @@ class OwnLease:
         self._revocation_key = random_key()
         self.is_abandoned = False
         self.has_ended = False
+        self.has_lapsed = False
+        """True if the thread that renews the lease has found it gone."""
 
     async def grant(self, info: str | None, retry_for: float) -> None:
         unless_returned(self.abandon)
@@ -103,6 +105,7 @@ class OwnLease:
             try:
                 await self.confirm(NEVER)
             except LeaseNotFound:
+                self.has_lapsed = True
                 return
             except Error as error:
                 _log.debug("lease %s was not renewed: %s", self.id, error)

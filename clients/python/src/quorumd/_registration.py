@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from ._call import Daemon, pauses
 from ._codec import Data, to_bytes, to_text
-from ._errors import Error, LeaseNotFound, PreconditionFailed
+from ._errors import Error, Forbidden, LeaseNotFound, PreconditionFailed
 from ._guard import AsyncOwner
 from ._own_lease import LEAVE_WITHIN, WatchedLease
 from ._wait import NEVER, in_thread, now, sleep_until, unless_returned
@@ -33,6 +33,7 @@ class AsyncRegistration(AsyncOwner):
         self._value = to_bytes(value)
         self._info = info
         self._lease = WatchedLease(daemon, ttl)
+        self._written_under = ""
         self._mirror: Mirroring | None = None
         self._is_closed = False
 
@@ -77,6 +78,7 @@ class AsyncRegistration(AsyncOwner):
         call.headers.update(conditions)
         call.body = self._value
         await call.fetch()
+        self._written_under = self._lease.id
 
     async def _maintain(self) -> None:
         pause, last_error = pauses(), ""
@@ -94,7 +96,15 @@ class AsyncRegistration(AsyncOwner):
                     if not error.is_transient and str(error) != last_error:
                         _log.warning("%r is not registered, trying again: %s", self._key, error)
                     last_error = str(error)
+                    if isinstance(error, Forbidden):
+                        await self._restore_unseen()
             await sleep_until(now() + next(pause))
+
+    async def _restore_unseen(self) -> None:
+        """A caller that may write the key but not watch it still learns that its lease is gone."""
+        if self._lease.has_lapsed or self._lease.id != self._written_under:
+            with contextlib.suppress(Error):  # The next round tries again.
+                await self._restore()
 
     async def _restore(self) -> None:
         """The news that the key is missing may be old, and another process may want it too."""

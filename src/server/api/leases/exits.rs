@@ -22,6 +22,8 @@ use crate::sidecar::watched_leases::LeaseProcess;
 
 /// The pause between two attempts of a revocation.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const IN_QUEUE: &str = "a lock, an election or a barrier uses the lease, or one of its keys ends \
+                        with its id, as the locks of etcd's clients do";
 
 /// The `pid` of one request.
 pub(super) struct PidRequest {
@@ -73,9 +75,7 @@ impl PidRequest {
             Some(found) if found.bind != Bind::None => {
                 return PidFields::ignored("the lease is bound already");
             }
-            Some(found) if found.is_in_queue() => {
-                return PidFields::ignored("a lock, an election or a barrier uses the lease");
-            }
+            Some(found) if found.is_in_queue() => return PidFields::ignored(IN_QUEUE),
             Some(found) => found.ttl,
         };
 
@@ -94,10 +94,15 @@ impl PidRequest {
     }
 }
 
-/// Serves an agent's report that the process of a lease has exited.
+/// Serves an agent's report that the process of a lease has exited. Only status 200 says that
+/// the lease has ended.
 pub(in crate::api) async fn report(context: &Context, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
-    revoke_idle(context, &request.subject, request.lease()?, timeout).await?;
+    let lease = request.lease()?;
+    revoke_idle(context, &request.subject, lease, timeout).await?;
+    if context.node.view().machine.lease(lease).is_some() {
+        return Err(ApiError::conflict(IN_QUEUE));
+    }
     Ok(Response::new(Body::empty()))
 }
 
