@@ -123,8 +123,8 @@ pub struct LeaseView {
     /// Time to live in milliseconds: the lease expires if it is not renewed for so long.
     pub ttl_ms: u64,
     /// Time in milliseconds until the lease expires if it is not renewed. Null if its service is
-    /// unmanaged. In lists, in local reads and without a Raft leader, it is also null unless this
-    /// node has given a lease deadline that has not passed.
+    /// unmanaged, or if the Raft leader does not respond. Lists and local reads count from the last
+    /// renewal through this node, and have null without a lease deadline that has not passed.
     pub remaining_ms: Option<u64>,
     /// Time in milliseconds until the lease deadline, before which no other caller can acquire what
     /// the lease protects. 0 if the deadline has passed, null if this node has given none.

@@ -1,6 +1,7 @@
 //! Logs the leaderships, locks and leases that callers have lost, with the interruption that may
 //! have caused the loss. Nothing else depends on what is noted here.
 
+use http::StatusCode;
 use quorumd_base::{Instant, LeaseId, log};
 
 use super::uplink::Uplink;
@@ -15,12 +16,15 @@ struct LastStep {
     election: String,
     token: u64,
     expires: Instant,
+    /// The last error with which a member has responded since.
+    failed_with: Option<StatusCode>,
 }
 
 impl Leadership {
     /// Notes a step. Another token shows that the lease had ended, even if no rival has led.
     pub(super) fn granted(&mut self, uplink: &Uplink, name: &str, token: u64, expires: Instant) {
-        let last = self.0.replace(LastStep { election: name.to_owned(), token, expires });
+        let step = LastStep { election: name.to_owned(), token, expires, failed_with: None };
+        let last = self.0.replace(step);
         if let Some(last) = last.filter(|last| last.token != token) {
             last.log_loss(uplink, "its lease had ended, and it leads again with a new token");
         }
@@ -30,6 +34,14 @@ impl Leadership {
     pub(super) fn refused(&mut self, uplink: &Uplink) {
         if let Some(last) = self.0.take() {
             last.log_loss(uplink, "a member has refused its next step");
+        }
+    }
+
+    /// Notes that a member has responded with an error, which may keep a punctual leader from
+    /// renewing.
+    pub(super) fn failed(&mut self, status: StatusCode) {
+        if let Some(last) = &mut self.0 {
+            last.failed_with = Some(status);
         }
     }
 
@@ -47,6 +59,7 @@ impl LastStep {
             election = decoded(&self.election),
             token = self.token,
             reason,
+            failed_with = self.failed_with.map(|status| status.as_u16()),
             interruption = uplink.recent_interruption(),
             "a caller has lost its leadership"
         );

@@ -195,6 +195,8 @@ impl Campaign<'_> {
                 if let Some(lease) = note.lease {
                     leadership.granted(uplink, self.name, lease.token, now + self.step.ttl());
                 }
+            } else {
+                leadership.failed(status);
             }
             Ok(())
         };

@@ -223,7 +223,7 @@ impl Uplink {
         let had_holders = self.had_holders.swap(has_holders, Ordering::Relaxed);
         let Some(interruption) = ended.map(|it| it.to_string()) else { return };
         if had_holders {
-            log::warn!(interruption, "callers had no member while they led or held locks");
+            log::warn!(interruption, "callers had no member while they had locks or leases");
         } else {
             log::info!(interruption, "callers had no member");
         }

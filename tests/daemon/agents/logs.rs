@@ -54,7 +54,7 @@ fn an_agent_that_was_stopped_logs_that_and_what_its_callers_have_lost() {
 }
 
 #[test]
-fn an_agent_logs_for_how_long_its_member_was_silent() {
+fn an_agent_logs_for_how_long_it_had_no_member() {
     let site = one_voter(&[("shop", ALL)]);
     let agent = site.agent("shop", "pod");
     token(&agent, "/v1/lead/x?for=1h&id=a");
@@ -62,7 +62,8 @@ fn an_agent_logs_for_how_long_its_member_was_silent() {
     site.cluster.nodes[0].signal(Signal::STOP);
     wait_until("the agent notices", || (get(&agent.socket, "/readyz").status == 503).then_some(()));
     site.cluster.nodes[0].signal(Signal::CONT);
-    until_line(&agent, &["WARN", "callers had no member", "s: the member or the network was"]);
+    // On a busy machine, the agent may rightly name its own delay as the cause.
+    until_line(&agent, &["WARN", "callers had no member", "interruption=", "s: th"]);
     assert!(!agent.log().contains(LOST), "{}", agent.log());
 }
 
@@ -97,6 +98,18 @@ fn a_leadership_is_logged_as_lost_only_if_its_leader_has_not_given_it_up() {
     until_line(&agent, &[LOST, "regained", "new token"]);
     until_line(&agent, &[LOST, "replaced", "refused its next step"]);
     assert_eq!(agent.log().matches(LOST).count(), 2, "{}", agent.log());
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_loss_of_a_punctual_leader_names_the_error_of_its_steps() {
+    let site = one_voter(&[("shop", "campaign: allowed")]);
+    let agent = site.agent("shop", "pod");
+    let step = "/v1/lead/allowed?for=1s&ttl=10s&id=a";
+    token(&agent, step);
+    site.edit(0, "campaign: allowed", "campaign: other");
+    post(&agent.socket, step, "").expect(403);
+    until_line(&agent, &[LOST, "no step within its TTL", "failed_with=403"]);
 }
 
 #[test]

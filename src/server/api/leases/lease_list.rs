@@ -45,8 +45,9 @@ pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
 
     if is_pinned {
         response.remaining_ms = None;
-    } else if response.remaining_ms.is_none() && !freshness.local {
-        // Only the leader sees the renewals of all hosts. Without it, the rest is still of use.
+    } else if !freshness.local {
+        // Only the leader sees all renewals: the holder may have moved on to another member since
+        // this node gave it a deadline. Without the leader, the other fields are still of use.
         let timeout = timeout.less(Clock.instant().since(started)).min(LEADER_PATIENCE);
         let left = context.node.lease_time(lease, timeout).await;
         response.remaining_ms = left.ok().flatten().map(|left| left.as_millis());
