@@ -171,7 +171,7 @@ pub struct LastListing {
     /// The holders by name and token. A queue without holders has no entry.
     grants: BTreeMap<Bytes, BTreeMap<u64, Grant>>,
     reach: Reach,
-    /// The daemon's clock, if the list was current.
+    /// The daemon's clock at the last current list, if that one reached at least as far.
     current_at_ms: Option<u64>,
 }
 
@@ -229,7 +229,8 @@ impl LastListing {
                 record(name, "free".to_owned());
             }
         }
-        let current_at_ms = moment.is_current.then_some(moment.now_ms);
+        let earlier_ms = self.current_at_ms.filter(|_| matches!(self.reach, Reach::Everything));
+        let current_at_ms = moment.is_current.then_some(moment.now_ms).or(earlier_ms);
         *self = Self { grants, reach: listing.reach, current_at_ms };
         rows
     }

@@ -142,7 +142,7 @@ impl Page {
 
         let leases = overview.leases_at_risk.iter().map(lease_cells).collect();
         let head = ["LEASE AT RISK", "OWNER", "LEFT", "INFO"];
-        self.add_list(&head, leases, Overflow::Wrap, "no lease is at risk");
+        self.add_list(&head, leases, Overflow::Wrap, "no lease of this host is at risk");
         if let Some(note) = &overview.leases_cut {
             self.add_wrapped(Style::Plain, note);
         }
@@ -474,7 +474,7 @@ lock l            n1, process 4  3s   4      1        0
                   n1, process 5  3s   5               0     being taken over
 The list is cut.
 
-no lease is at risk
+no lease of this host is at risk
 
 AGE  KEY EVENT
 1s   key a      = 1

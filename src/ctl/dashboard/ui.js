@@ -4,6 +4,8 @@
 const LATE_AFTER_MS = 5000;
 // A stream or a request that is silent for this long counts as broken.
 const BROKEN_AFTER_MS = 15000;
+// The pause before a request for keys is repeated after an error.
+const RETRY_AFTER_MS = 3000;
 
 const at = id => document.getElementById(id);
 
@@ -295,6 +297,7 @@ const keys = {
   page: {keys: []},
   // The revision that `page` includes. Null if the page must be loaded again.
   revision: null,
+  failedAt: -Infinity,
   // Cancels the request that is under way. Null if there is none.
   loading: null,
 };
@@ -302,6 +305,7 @@ const keys = {
 // A change never replaces the request that is under way. Otherwise no response would be shown while
 // the keys change faster than responses arrive.
 function followKeys() {
+  if (performance.now() < keys.failedAt + RETRY_AFTER_MS) return;
   if (isConnected && !keys.loading && keys.revision !== last.view.revision) loadKeys();
 }
 
@@ -321,9 +325,11 @@ async function loadKeys() {
   keys.loading = null;
   keys.page = page;
   showKeys();
-  // After an error, the next overview repeats the request.
-  if (page.error) keys.revision = null;
-  else followKeys();
+  if (page.error) {
+    keys.revision = null;
+    keys.failedAt = performance.now();
+  }
+  followKeys();
 }
 
 function valueCell(record, whole) {
@@ -360,6 +366,9 @@ function turnTo(start) {
   const position = keys.starts.indexOf(start);
   keys.starts = position < 0 ? [...keys.starts, start] : keys.starts.slice(0, position + 1);
   at('key-list').scrollTop = 0;
+  // The rows stay until the response arrives, but the page that follows them is the wrong one.
+  keys.page.next = null;
+  showKeys();
   loadKeys();
 }
 

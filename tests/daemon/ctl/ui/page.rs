@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::browser::Browser;
 use super::{Ui, one_node, until_line, until_watching, write_secrets};
-use crate::support::harness::{Cluster, Port, expect_ctl, quorumctl, signal, wait_for, wait_until};
+use crate::support::harness::{Cluster, Port, ctl, quorumctl, signal, wait_for, wait_until};
 use crate::support::http::{STREAM, post, request, send};
 
 /// Text that would change the title of the page if the page parsed it as HTML.
@@ -31,6 +31,13 @@ fn open_page(browser: &mut Browser, cluster: &Cluster, node: usize) -> Ui {
     browser.open(&ui.link());
     browser.until_shown("#live", "live");
     ui
+}
+
+/// `top` gives up if a busy daemon takes two seconds to respond.
+fn until_printed(cluster: &Cluster, node: usize, view: &str, wanted: &str) {
+    wait_until(&format!("{view} prints {wanted:?}"), || {
+        ctl(cluster.socket(node), &[view]).1.contains(wanted).then_some(())
+    });
 }
 
 /// Reads a time such as `12s`, or the bound `≤12s`.
@@ -204,8 +211,7 @@ fn without_a_majority_every_view_names_the_voters_that_hang() {
     assert_eq!(browser.run(GREEN), 0);
     assert_eq!(browser.run(FILTER), "grayscale(1)");
     for view in ["status", "top"] {
-        let page = expect_ctl(cluster.socket(0), 0, view);
-        assert!(page.contains(NAMED), "{view}: {page}");
+        until_printed(&cluster, 0, view, NAMED);
     }
 
     cluster.nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
@@ -237,7 +243,7 @@ fn a_lock_beyond_the_end_of_the_list_is_not_called_free() {
     browser.until_shown("#queues-cut", CUT);
     let events = browser.text("#events");
     assert!(events.contains("held by") && !events.contains("free"), "{events}");
-    assert!(expect_ctl(socket, 0, "top").contains(CUT));
+    until_printed(&cluster, 0, "top", CUT);
 }
 
 #[test]
@@ -337,7 +343,8 @@ fn a_waiter_is_listed_and_its_wait_does_not_count_as_holding() {
         assert!(row.contains(&wanted), "{wanted:?} is missing in {row:?}");
     }
     let waited = wait_until("the page shows a wait of some seconds", || {
-        seconds(&browser.text("#queues .waiter .age")).filter(|waited| *waited >= 4)
+        let shown = browser.text("body:not(.outdated) #queues .waiter .age");
+        seconds(&shown).filter(|waited| *waited >= 4)
     });
 
     drop(holder);
@@ -416,6 +423,10 @@ fn paging_returns_to_the_top_and_can_go_back() {
         assert_eq!(browser.run(&format!("{LIST}.scrollTop")), 0, "after {button}");
     }
     assert_eq!(browser.text("nav").trim(), "Next page");
+
+    // Until a page has arrived, nobody knows where the next one starts.
+    let twice = "{ const it = document.querySelector('#next'); it.click(); it.hidden }";
+    assert_eq!(browser.run(twice), true);
 }
 
 #[test]
@@ -424,11 +435,13 @@ fn an_unreachable_holder_is_shown_with_the_end_of_its_lease() {
     const WARNING: &str = "unreachable, lease ends by 2";
     let Some(mut browser) = Browser::start() else { return };
     let cluster = Cluster::start();
-    let _ui = open_page(&mut browser, &cluster, 0);
-    let _holder = request_lock(&cluster, 1, json!({"ttl": "1h"}), "held");
+    let [watched, hung] = cluster.others(cluster.leader());
+    let _ui = open_page(&mut browser, &cluster, watched);
+    let _holder = request_lock(&cluster, hung, json!({"ttl": "1h"}), "held");
     assert!(!browser.until_shown("#queues", "deploy").contains(WARNING));
 
-    cluster.nodes[1].signal(Signal::STOP);
+    cluster.nodes[hung].signal(Signal::STOP);
     browser.until_shown("#queues .warning", WARNING);
-    assert!(expect_ctl(cluster.socket(0), 0, "top").contains(WARNING));
+    browser.until_shown(&format!(".member:nth-child({})", hung + 1), "does not respond");
+    until_printed(&cluster, watched, "top", WARNING);
 }
