@@ -38,6 +38,7 @@ mod connection;
 mod error;
 mod fence;
 mod hold;
+mod holder_text;
 mod key_log;
 mod kv;
 mod leadership;

@@ -431,15 +431,6 @@ impl Place {
             taken_over: false,
         }
     }
-
-    /// Says why the entry is about to end, if it is.
-    #[doc(hidden)]
-    pub fn warning(&self) -> Option<String> {
-        let lost =
-            self.unreachable.map(|it| format!("unreachable, lease ends by {}", it.end_text()));
-        let takeover = self.taken_over.then(|| "being taken over".to_owned());
-        lost.into_iter().chain(takeover).reduce(|lost, takeover| format!("{lost}, {takeover}"))
-    }
 }
 
 /// A message to a caller that waits for a lock or an election, or holds it.

@@ -9,7 +9,7 @@ use quorumd_base::{
     Maintenance, PAUSE_PREFIX, REBOOT_KEY, RESET_KEY, Revision, SERVICE_REPORT_PREFIX,
     SIGNER_PREFIX, TOKEN_PREFIX, UNMANAGED_PREFIX, is_reserved,
 };
-use quorumd_client::messages::{Drained, Move, Reboot, Reboots};
+use quorumd_client::messages::{Drained, Move, Reboot, Reboots, Unreachable};
 use serde_json::Value;
 
 use super::overview::{PREVIEW_CHARS_MAX, preview};
@@ -71,6 +71,14 @@ fn describe_known(key: &str, value: &[u8]) -> Option<Sentence> {
 
     if let Some(name) = key.strip_prefix(JOB_KEY_PREFIX) {
         return last_run(name, value);
+    }
+    if let Some(lease) = key.strip_prefix(Unreachable::KEY_PREFIX) {
+        let mark: Unreachable = serde_json::from_slice(value).ok()?;
+        let predicate = format!("has an unreachable host, and ends by {}", mark.end_text());
+        return Some(Sentence::new(
+            &format!("lease {}", lease.trim_start_matches('0')),
+            &predicate,
+        ));
     }
     if let Some(path) = key.strip_prefix(SERVICE_REPORT_PREFIX) {
         return service_report(path, value);

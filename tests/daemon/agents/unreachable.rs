@@ -22,9 +22,9 @@ fn service(node: &Node, name: &str) -> Value {
 
 #[track_caller]
 fn until_state(node: &Node, name: &str, state: &str) -> Value {
-    // A member needs 20 s to give up a silent connection.
+    // A member needs 20 s to give up a silent connection. Without a leader, it knows no state.
     wait_within(WAIT_TIMEOUT + Duration::from_secs(30), &format!("{name} is {state}"), || {
-        Some(service(node, name)).filter(|it| it["state"] == state)
+        Some(service(node, name)).filter(|it| it["state"] == state && it["note"].is_null())
     })
 }
 
@@ -103,10 +103,17 @@ fn a_stopped_agent_is_unreachable_until_it_continues() {
 #[ignore = "slow"]
 fn a_dead_member_neither_runs_a_service_nor_stands_by_but_its_agent_moves_on() {
     let mut agents = AgentCluster::start(&[("shop", ALL)]);
-    let dead = agents.cluster.leader();
+    let app = agents.agent("shop", "app");
+    // An agent may dial several members, and then closes the spare connections.
+    let name = wait_until("the agent has one member", || {
+        let list = agents.cluster.nodes[0].get("/v1/agents").json();
+        list["agents"][0]["member"]
+            .as_str()
+            .filter(|_| list["agents"][1].is_null())
+            .map(String::from)
+    });
+    let dead = name[1..].parse::<usize>().unwrap() - 1;
     let [alive, _] = agents.cluster.others(dead);
-    let name = format!("n{}", dead + 1);
-    let app = agents.agent_with("shop", "app", &["--members", &agents.members(&[dead])]);
     post(&app.socket, "/v1/lead/moved?for=1h", "").expect(200);
 
     let cluster: &mut Cluster = &mut agents.cluster;
@@ -120,13 +127,23 @@ fn a_dead_member_neither_runs_a_service_nor_stands_by_but_its_agent_moves_on() {
     cluster.nodes[dead].kill();
 
     let member = &cluster.nodes[alive];
-    wait_until("the holder is missed", || service(member, "held")["problem"].as_object().map(drop));
-    assert_eq!(service(member, "held")["state"], "unknown");
+    assert_eq!(until_state(member, "held", "unknown")["problem"]["code"], "unreachable");
     assert_eq!(service(member, "wanted")["standbys"], json!([]));
     assert_eq!(service(member, "moved")["state"], "running");
     let findings = expect_ctl(&member.socket, 4, "doctor");
     assert_eq!(findings.matches("election/held").count(), 1, "{findings}");
     assert!(findings.contains("it holds election/held until its lease ends by"), "{findings}");
+
+    // A new leader leaves the marks as they are.
+    let marks = || member.get(MARKS).json()["keys"].take();
+    let before = marks();
+    let leader = cluster.agreed_leader(&cluster.others(dead));
+    let next = cluster.others(dead).into_iter().find(|node| *node != leader).unwrap();
+    let logged = || cluster.nodes[next].log().matches("a host with locks is unreachable").count();
+    let logged_before = logged();
+    expect_ctl(&member.socket, 0, &format!("members transfer-leader n{}", next + 1));
+    wait_until("the new leader misses the host", || (logged() > logged_before).then_some(()));
+    assert_eq!(marks()[0]["create_revision"], before[0]["create_revision"], "{before}");
 
     cluster.restart_node(dead);
     until_state(&cluster.nodes[alive], "held", "running");

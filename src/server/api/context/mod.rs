@@ -4,6 +4,7 @@
 //! Start at [`Context`]. `page.rs` and `scans.rs` read long lists, and `views.rs` makes the JSON
 //! that several resources show.
 
+pub(super) mod marks;
 pub(super) mod page;
 pub(super) mod scans;
 pub(super) mod services;

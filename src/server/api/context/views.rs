@@ -12,8 +12,8 @@ use quorumd_engine::state::{
     queue_key,
 };
 
+use super::marks::mark_of;
 use crate::node::NodeStatus;
-use crate::node::handle::unreachable::mark_of;
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;
 

@@ -1,6 +1,6 @@
 //! Handles `GET /v1/agents`: collects the agents and keys of all members, which send them in pages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -19,13 +19,13 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::api::context::Context;
+use crate::api::context::marks::mark_of;
 use crate::api::context::services::Services;
 use crate::api::tables::roster::Connection;
 use crate::enroll::has_left;
 use crate::enroll::members::member_status;
 use crate::host::is_agent_uid;
 use crate::node::handle::agent_names::agent_name;
-use crate::node::handle::unreachable::mark_of;
 use crate::sidecar::http::problem::ApiResult;
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
@@ -34,8 +34,6 @@ use crate::sidecar::http::response::{StoreVersion, json};
 const ROWS_BYTES_MAX: usize = limits::JOIN_ANSWER_BYTES_MAX - 2_048;
 /// Enough for about 100,000 agents on one member.
 const PAGES_MAX: usize = 512;
-/// So many names of hosts fit into a request.
-const HOSTS_MAX: usize = 48;
 const LATE: &str = "it did not respond in time";
 
 /// Where a page begins. Rows that come and go meanwhile make no other row repeat or vanish.
@@ -43,9 +41,19 @@ const LATE: &str = "it did not respond in time";
 struct Cursor {
     after_key: String,
     first_connection: u64,
-    /// Requests only the agents with these host names, and no keys.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    hosts: Option<BTreeSet<String>>,
+    #[serde(default)]
+    contents: Contents,
+}
+
+/// What the pages have.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Contents {
+    /// The keys and the agents.
+    #[default]
+    All,
+    /// Only the names of the agents, of which thousands fit into a page.
+    Names,
 }
 
 /// A part of what one member knows.
@@ -56,6 +64,8 @@ struct Page {
     uptime_ms: Option<u64>,
     keys: Vec<AgentKeyView>,
     agents: Vec<AgentView>,
+    #[serde(default)]
+    names: Vec<String>,
     next: Option<Cursor>,
 }
 
@@ -67,7 +77,7 @@ pub(in crate::api) async fn list(context: &Context, request: ApiRequest) -> ApiR
 
     // This is read first, so that an agent which arrives meanwhile is not missed.
     let mut owners = lease_owners(&context.node.view().machine);
-    let mut response = collect(&context.services, members, None, time_limit).await;
+    let mut response = merge(collect(&context.services, members, Contents::All, time_limit).await);
     for agent in &response.agents {
         owners.remove(&(agent.rule.clone(), agent.host.clone().unwrap_or_default()));
     }
@@ -97,49 +107,59 @@ fn lease_owners(machine: &StateMachine) -> BTreeMap<(String, String), Disconnect
     by_id.into_iter().filter_map(named).collect()
 }
 
-/// Returns the agents of these members. With `hosts`, it may leave out the keys and other agents.
-pub(super) async fn collect(
+/// Returns for each member the names of its agents, or `None` if it serves no agents.
+pub(super) async fn connected_names(
     services: &Services,
     members: Vec<MemberStatus>,
-    hosts: Option<BTreeSet<String>>,
+) -> Vec<(String, Result<Option<Vec<String>>, String>)> {
+    let time_limit = limits::TIMEOUT_DEFAULT.as_duration();
+    let responses = collect(services, members, Contents::Names, time_limit).await;
+    let names = |page: Page| page.uptime_ms.map(|_| page.names);
+    responses.into_iter().map(|(member, response)| (member, response.map(names))).collect()
+}
+
+/// Queries these members at the same time.
+async fn collect(
+    services: &Services,
+    members: Vec<MemberStatus>,
+    contents: Contents,
     time_limit: Duration,
-) -> AgentsAnswer {
-    let hosts = hosts.filter(|hosts| hosts.len() <= HOSTS_MAX);
+) -> Vec<(String, Result<Page, String>)> {
     let permits = Arc::new(Semaphore::new(limits::MEMBERS_ASKED_AT_ONCE_MAX));
     let mut requests = JoinSet::new();
     for member in members {
-        let (services, permits, hosts) = (services.clone(), permits.clone(), hosts.clone());
+        let (services, permits) = (services.clone(), permits.clone());
         requests.spawn(async move {
             let request = async {
                 // The semaphore is never closed.
                 let _permit = permits.acquire().await;
-                all_pages(&services, &member, hosts).await
+                all_pages(&services, &member, contents).await
             };
             let response = timeout(time_limit, request).await;
             (member.name, response.unwrap_or_else(|_| Err(LATE.to_owned())))
         });
     }
 
-    merge(requests.join_all().await)
+    requests.join_all().await
 }
 
 /// Returns the pages of a member as one.
 async fn all_pages(
     services: &Services,
     member: &MemberStatus,
-    hosts: Option<BTreeSet<String>>,
+    contents: Contents,
 ) -> Result<Page, String> {
     let mut all = Page::default();
-    let mut cursor = Cursor::default();
+    let mut cursor = Cursor { contents, ..Cursor::default() };
     for _ in 0..PAGES_MAX {
-        let page =
-            request_page(services, member, Cursor { hosts: hosts.clone(), ..cursor }).await?;
+        let page = request_page(services, member, cursor).await?;
         if page.incarnation != member.node.get() {
             return Err("the node there has another data directory than the member".to_owned());
         }
         all.uptime_ms = page.uptime_ms;
         all.keys.extend(page.keys);
         all.agents.extend(page.agents);
+        all.names.extend(page.names);
         let Some(next) = page.next else { return Ok(all) };
         cursor = next;
     }
@@ -211,17 +231,28 @@ fn own_page(services: &Services, mut cursor: Cursor) -> Page {
     }
     page.uptime_ms = Some(status.uptime.as_millis());
 
-    let hosts = cursor.hosts.take();
     let mut bytes = 0;
     let mut fits = |row: Bytes| {
         bytes += row.len() + 1;
         bytes <= ROWS_BYTES_MAX
     };
 
+    if cursor.contents == Contents::Names {
+        for connection in services.agents.connections(cursor.first_connection) {
+            let Some(greeting) = connection.greeting.get() else { continue };
+            let name = AgentName { host: Some(&greeting.host), rule: &connection.rule }.to_string();
+            if !fits(encode(&name)) {
+                cursor.first_connection = connection.number;
+                return Page { next: Some(cursor), ..page };
+            }
+            page.names.push(name);
+        }
+        return page;
+    }
+
     let rules = services.host.access();
     let keys = rules.agent_rules().flat_map(|rule| rule.keys.iter().map(move |key| (key, rule)));
-    let keys =
-        BTreeMap::from_iter(keys.filter(|(key, _)| hosts.is_none() && **key > cursor.after_key));
+    let keys = BTreeMap::from_iter(keys.filter(|(key, _)| **key > cursor.after_key));
     for (key, rule) in keys {
         let mut view = AgentKeyView::default();
         view.rule.clone_from(&rule.rights.name);
@@ -236,11 +267,6 @@ fn own_page(services: &Services, mut cursor: Cursor) -> Page {
 
     let tls = node.tls().current();
     for connection in services.agents.connections(cursor.first_connection) {
-        let host = connection.greeting.get().map(|greeting| &greeting.host);
-        if hosts.as_ref().is_some_and(|hosts| host.is_none_or(|host| !hosts.contains(host))) {
-            continue;
-        }
-
         let view = agent_view(&connection, tls.issuer.as_deref());
         if !fits(encode(&view)) {
             cursor.first_connection = connection.number;

@@ -4,12 +4,12 @@
 //! A member is missing if it does not respond to the leader, and an agent if no responding member
 //! has a connection with it. The leader stores one key for each long lease of a missing host, and
 //! deletes the key when the host is back or the lease has ended. So a healthy cluster writes
-//! nothing, and a new leader continues with the same marks. Only views read them: no mark ends or
-//! shortens a lease.
+//! nothing, and a new leader continues with the same marks. No mark ends or shortens a lease. But
+//! whatever reads the list of services, such as a drain, stops counting on a marked standby.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
 use quorumd_base::{AgentName, Feature, LeaseId, NodeId, Span, limits, log};
@@ -19,12 +19,16 @@ use quorumd_engine::state::{Operation, Selection, StateMachine, Txn, TxnOperatio
 use quorumd_support::os::millis_since_1970;
 
 use super::agent_list;
+use crate::api::context::marks::mark_key;
 use crate::api::context::services::Services;
 use crate::host::is_agent_uid;
-use crate::node::handle::unreachable::mark_key;
 use crate::node::{Node, NodeStatus, sleep_at_most};
 
-const LOOK_EVERY: Span = Span::from_secs(3);
+const LOOK_EVERY: Span = Span::from_secs(2);
+/// An agent that has renewed a lease within this time is not searched for.
+const RECENT: Span = Span::from_secs(3);
+/// A learner that serves no agents is queried again after this time, if an agent is missing.
+const REQUERY_AFTER: Duration = Duration::from_secs(60);
 /// A restart, or an agent's switch to another member, is over before this time.
 const MISSING_MIN: Span = Span::from_secs(5);
 /// A lease that ends sooner gets no mark, because the failover is about to show what has happened.
@@ -47,8 +51,10 @@ struct Suspect {
 #[derive(Default)]
 struct Search {
     missing_since: BTreeMap<NodeId, Instant>,
-    /// The learners that serve no agents. There may be a thousand, so they are rarely queried.
-    without_agents: BTreeSet<String>,
+    /// When each member has said that it serves no agents. There may be a thousand learners.
+    without_agents: BTreeMap<String, Instant>,
+    /// True if a member has failed to name its agents in the last query.
+    is_incomplete: bool,
     /// The hosts whose absence was logged.
     logged: BTreeSet<String>,
 }
@@ -91,20 +97,20 @@ impl Search {
         let mut missing = suspects(&node.view().machine, status);
         self.drop_connected(&mut missing, &stored, services, status).await?;
 
-        // Before a further agent is marked, every member gets the chance to name it.
-        if missing.keys().any(|host| !self.missing_since.contains_key(host)) {
-            self.without_agents.clear();
+        // A missing agent may use a member that has begun to serve agents.
+        if !missing.is_empty() {
+            self.without_agents.retain(|_, since| since.elapsed() < REQUERY_AFTER);
         }
         self.missing_since.retain(|host, _| missing.contains_key(host));
 
         let mut wanted = Marks::new();
         let mut last_marks = BTreeMap::<String, Unreachable>::new();
         for (host, Suspect { name, leases }) in missing {
-            let since = *self.missing_since.entry(host).or_insert_with(Instant::now);
+            let since = self.missing_since.entry(host).or_insert_with(Instant::now);
+            let missing_for = Span::from_duration(since.elapsed());
             for (lease, ttl) in leases.into_iter().take(MARKS_MAX - wanted.len()) {
                 let Some(left) = time_left(node, lease).await? else { continue };
                 let now_ms = millis_since_1970(SystemTime::now());
-                let missing_for = Span::from_duration(since.elapsed());
                 let seen = Observation { now_ms, missing_for, ttl, left };
 
                 let key = mark_key(lease);
@@ -127,52 +133,54 @@ impl Search {
         status: &NodeStatus,
     ) -> Result<(), RequestError> {
         // A recent renewal saves the requests to other members.
-        let mut hosts = BTreeSet::new();
+        let is_agent = |suspect: &Suspect| AgentName::parse(&suspect.name).is_some();
         let mut renewing = BTreeSet::new();
-        for (id, Suspect { name, leases }) in &*suspects {
-            let Some(host) = AgentName::parse(name).and_then(|agent| agent.host) else { continue };
-            let (lease, ttl) = leases[0];
+        for (id, suspect) in suspects.iter().filter(|(_, suspect)| is_agent(suspect)) {
+            let (lease, ttl) = suspect.leases[0];
             let left = time_left(services.host.node(), lease).await?;
-            if left.is_some_and(|left| ttl.less(left) < LOOK_EVERY) {
-                renewing.insert(*id);
-            } else {
-                hosts.insert(host.to_owned());
-            }
+            renewing.extend(left.filter(|left| ttl.less(*left) < RECENT).map(|_| *id));
         }
         suspects.retain(|id, _| !renewing.contains(id));
-        if hosts.is_empty() {
+        if !suspects.values().any(is_agent) {
             return Ok(());
         }
 
-        // A silent member renews no lease for its agents.
-        let mut members = status.replica.members.to_vec();
-        let silent = BTreeSet::from_iter(status.silences().map(|(member, _)| member.node));
-        members.retain(|it| !silent.contains(&it.node) && !self.without_agents.contains(&it.name));
-        let time_limit = limits::TIMEOUT_DEFAULT.as_duration();
-        let found = agent_list::collect(services, members.clone(), Some(hosts), time_limit).await;
+        let connected = self.connected_agents(services, status).await;
+        suspects.retain(|_, suspect| {
+            // Without the list of every member, nothing new is known about an agent.
+            let is_marked = suspect.leases.iter().any(|it| stored.contains_key(&mark_key(it.0)));
+            let is_uncertain = self.is_incomplete && is_agent(suspect) && !is_marked;
+            !connected.contains(&suspect.name) && !is_uncertain
+        });
+        Ok(())
+    }
 
-        let mut is_complete = true;
-        for member in members {
-            let response = found.members.iter().find(|it| it.name == member.name);
-            if member.voter {
-                is_complete &= response.is_none_or(|it| it.error.is_none());
-            } else if response.is_none_or(|it| it.error.is_some()) {
-                self.without_agents.insert(member.name);
+    async fn connected_agents(
+        &mut self,
+        services: &Services,
+        status: &NodeStatus,
+    ) -> BTreeSet<String> {
+        // A silent member renews no lease for its agents.
+        let silent = BTreeSet::from_iter(status.silences().map(|(member, _)| member.node));
+        let mut members = status.replica.members.to_vec();
+        members
+            .retain(|it| !silent.contains(&it.node) && !self.without_agents.contains_key(&it.name));
+
+        let mut connected = BTreeSet::new();
+        let mut failure = None;
+        for (member, response) in agent_list::connected_names(services, members).await {
+            match response {
+                Ok(Some(names)) => connected.extend(names),
+                Ok(None) => _ = self.without_agents.insert(member, Instant::now()),
+                Err(error) => failure = Some((member, error)),
             }
         }
 
-        let connected = found
-            .agents
-            .iter()
-            .map(|agent| AgentName { host: agent.host.as_deref(), rule: &agent.rule }.to_string());
-        let connected = BTreeSet::from_iter(connected);
-        suspects.retain(|_, Suspect { name, leases }| {
-            // Without the list of a voter, nothing new is known about an agent.
-            let is_member = AgentName::parse(name).is_none();
-            let is_marked = || leases.iter().any(|it| stored.contains_key(&mark_key(it.0)));
-            !connected.contains(name.as_str()) && (is_complete || is_member || is_marked())
-        });
-        Ok(())
+        let was_incomplete = std::mem::replace(&mut self.is_incomplete, failure.is_some());
+        if let Some((member, error)) = failure.filter(|_| !was_incomplete) {
+            log::info!(%member, %error, "cannot check for disconnected agents");
+        }
+        connected
     }
 
     fn log_changes(&mut self, last_marks: BTreeMap<String, Unreachable>) {
@@ -212,7 +220,11 @@ impl Observation {
 
 /// Returns the agents and the silent members that have a long lease in a queue.
 fn suspects(machine: &StateMachine, status: &NodeStatus) -> BTreeMap<NodeId, Suspect> {
-    let silent = BTreeSet::from_iter(status.silences().map(|(member, _)| member.node));
+    // A new leader counts every member as active at first, which must not delete its marks.
+    let others = status.replica.members.iter().filter(|it| it.node != status.replica.node);
+    let unheard = others.filter(|it| it.progress.is_some_and(|it| it.matched.get() == 0));
+    let silent = status.silences().map(|(member, _)| member).chain(unheard);
+    let silent = BTreeSet::from_iter(silent.map(|member| member.node));
     if silent.is_empty() && !machine.leases_by_user().all().any(|(uid, _)| is_agent_uid(uid)) {
         return BTreeMap::new();
     }

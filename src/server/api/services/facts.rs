@@ -21,9 +21,9 @@ use serde::de::DeserializeOwned;
 
 use super::reboots::RebootReport;
 use super::{applications, behind, rule_records, standby};
+use crate::api::context::marks::mark_of;
 use crate::api::context::views::{node_name, past_holders};
 use crate::node::handle::agent_names::agent_name;
-use crate::node::handle::unreachable::mark_of;
 use crate::node::{Clock, Node, NodeStatus};
 
 /// What is known about the hosts, whatever they run.

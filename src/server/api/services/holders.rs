@@ -26,9 +26,9 @@ pub(super) fn describe(view: &mut ServiceView, entry: &Entry) {
             view.since_ms = Some(mark.since_ms);
         }
 
-        // An outage that is certain keeps its alert.
+        // A fault that is certain keeps its alert.
         let code = view.problem.as_ref().map(|problem| problem.code);
-        if matches!(code, Some(ServiceProblemCode::Down | ServiceProblemCode::Overdue)) {
+        if code.is_some_and(|code| code != ServiceProblemCode::NoStandby) {
             add_note(view, detail);
         } else {
             view.problem = Some(ServiceProblem { code: ServiceProblemCode::Unreachable, detail });

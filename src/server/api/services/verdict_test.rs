@@ -258,6 +258,7 @@ fn an_unreachable_holder_is_neither_running_nor_an_outage() {
         ("service/db", "stopping holds unreachable stuck, standby waits", "stopping down!"),
         ("service/db", "running holds unreachable leaderless", "unknown"),
         ("service/db", "standby holds unreachable unmanaged", "paused"),
+        ("service/db", "running holds unreachable, stopping =a stuck", "unknown failed!"),
         ("lock/pool", "running holds unreachable, running holds", "running unreachable!"),
         ("job/report", "running holds unreachable", "unknown unreachable!"),
         ("job/report", "running holds unreachable late", "overdue overdue!"),

@@ -11,7 +11,6 @@ pub(super) mod introduce;
 pub(super) mod mailbox;
 mod restart;
 pub(super) mod status;
-pub(crate) mod unreachable;
 pub(super) mod wakeups;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
