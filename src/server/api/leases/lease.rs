@@ -63,36 +63,30 @@ pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
 
-    if bind == Bind::None {
-        let outcome = context.submit(&requester, None, operation).await?;
-        let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
-        let PidFields { watches_pid, pid_ignored } = named.watch(context, lease);
+    let created = |lease: LeaseId, revision: Revision, bind: BindView, fields: PidFields| {
         let body = LeaseAnswer {
             lease: HexId(lease.get()),
             ttl_ms: ttl.as_millis(),
             valid_for_ms: valid_for(context.node.promise(lease)),
-            bind: BindView::None,
+            bind,
             revision: revision.get(),
-            watches_pid,
-            pid_ignored,
+            watches_pid: fields.watches_pid,
+            pid_ignored: fields.pid_ignored,
         };
-        return Ok(json(StatusCode::CREATED, &body, context.stamp(revision)));
+        json(StatusCode::CREATED, &body, context.stamp(revision))
+    };
+
+    if bind == Bind::None {
+        let outcome = context.submit(&requester, None, operation).await?;
+        let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
+        return Ok(created(lease, revision, BindView::None, named.watch(context, lease)));
     }
 
     if let Some(process) = target {
         let (outcome, guard) = context.submit_guarded(&requester, operation).await?;
         let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
         follow_process(context, lease, &process, guard)?;
-        let body = LeaseAnswer {
-            lease: HexId(lease.get()),
-            ttl_ms: ttl.as_millis(),
-            valid_for_ms: valid_for(context.node.promise(lease)),
-            bind: BindView::Process,
-            revision: revision.get(),
-            watches_pid: None,
-            pid_ignored: None,
-        };
-        return Ok(json(StatusCode::CREATED, &body, context.stamp(revision)));
+        return Ok(created(lease, revision, BindView::Process, PidFields::default()));
     }
 
     // The lease is bound to the connection, so the response is a stream that stays open.
