@@ -108,7 +108,8 @@ fn a_host_shows_the_renewals_through_other_hosts() {
     let cluster = Cluster::start();
     let lease = post(cluster.socket(0), "/v1/leases", r#"{"ttl":"1h"}"#).expect(201).json();
     let path = format!("/v1/leases/{}", lease["lease"].as_str().unwrap());
-    let renew = |node| post(&cluster.nodes[node].admin_socket(), &format!("{path}/keepalive"), "");
+    let renew =
+        |node: usize| post(&cluster.nodes[node].admin_socket(), &format!("{path}/keepalive"), "");
     let remaining = || cluster.nodes[0].admin_get(&path).json()["remaining_ms"].as_u64();
     renew(0).expect(200);
     let before = wait_until("a second has passed", || remaining().filter(|it| *it < 3_599_000));
