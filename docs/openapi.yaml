@@ -2472,6 +2472,7 @@ components:
       properties:
         allowed: {"description":"True if a rule allows the request, and its name is not reserved for the daemons or for other nodes.","type":"boolean"}
         applies: {"description":"The names of all rules that apply to the subject.","items":{"type":"string"},"type":"array"}
+        rights: {"description":"What those rules allow, without their conditions.","items":{"$ref":"#/components/schemas/AccessRuleView"},"type":"array"}
         rule: {"description":"The name of the first rule that allows the request. Null if there is none.","type":["string","null"]}
         subject: {"$ref":"#/components/schemas/AccessSubject","description":"The process that was checked."}
       required: ["allowed","rule","applies","subject"]
@@ -2594,6 +2595,7 @@ components:
       description: "The response to `GET /v1/agents`."
       properties:
         agents: {"description":"The connected agents, in order of rule and host. An agent that is changing its member can appear twice, or not at all.","items":{"$ref":"#/components/schemas/AgentView"},"type":"array"}
+        disconnected: {"description":"The agents that have leases, but no connection with a member that has responded, in order of rule and host.","items":{"$ref":"#/components/schemas/DisconnectedAgent"},"type":"array"}
         keys: {"description":"The keys that the members list, in order of rule and key.","items":{"$ref":"#/components/schemas/AgentKeyView"},"type":"array"}
         members: {"description":"The members that serve agents, and those that did not respond, in order of their names.","items":{"$ref":"#/components/schemas/AgentMemberView"},"type":"array"}
       required: ["agents","keys","members"]
@@ -2791,8 +2793,7 @@ components:
         - `rebooting`: It has shut down a moment ago, or has a reboot slot.
         - `drained`: It is drained.
         - `absent`: It should be a standby, but is not in the queue: the host or its supervisor is down.
-        - `unknown`: This node receives no changes and so cannot know, or this program does not know the value.
-      enum: ["running","starting","stopping","standby","following","unfit","interrupted","rebooting","drained","absent","unknown"]
+      enum: ["running","starting","stopping","standby","following","unfit","interrupted","rebooting","drained","absent"]
       type: "string"
     CandidateView:
       description: "A host that is set up to run a service."
@@ -2801,6 +2802,7 @@ components:
         failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure of the service on this host. Null if there was none."}
         host: {"description":"The name of its node.","type":"string"}
         state: {"$ref":"#/components/schemas/CandidateState","description":"What it does about the service."}
+        unreachable: {"$ref":"#/components/schemas/Unreachable","description":"Present if it holds the lock or leads the election, and the cluster cannot reach it."}
       required: ["host","state","detail","failure"]
       type: "object"
     CertificateView:
@@ -2953,6 +2955,15 @@ components:
         revision: {"description":"The store's newest revision.","format":"int64","type":"integer"}
         unchanged: {"description":"The number of other keys that exist in the range of this page.","format":"int64","type":"integer"}
       required: ["keys","unchanged","more","compacted","evicted","epoch_revision","revision"]
+      type: "object"
+    DisconnectedAgent:
+      description: "An agent that has left leases behind."
+      properties:
+        held_until_ms: {"description":"When the last of its locks and elections ends, in milliseconds since 1970. Absent until the leader has marked them as unreachable.","format":"int64","type":"integer"}
+        host: {"description":"The name that the agent gave its host.","type":"string"}
+        leases: {"description":"The number of its leases.","format":"int64","type":"integer"}
+        rule: {"description":"The name of its rule, without `@`.","type":"string"}
+      required: ["host","rule","leases"]
       type: "object"
     DurationText:
       description: "A duration with units as in systemd.time(7), such as `10s`, `250ms`, `1m30s` or `1.5h`."
@@ -3133,8 +3144,10 @@ components:
       - {"lease":"1f","ttl_ms":10000,"valid_for_ms":9375}
       properties:
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that was renewed."}
+        pid_ignored: {"description":"Why `pid` was ignored, for people. The lease then lasts its time to live.","type":"string"}
         ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
         valid_for_ms: {"description":"Time in milliseconds, from this response on, during which nobody else can acquire what the lease protects.","format":"int64","type":"integer"}
+        watches_pid: {"description":"True if the exit of the process `pid` ends the lease. Missing without that query parameter.","type":"boolean"}
       required: ["lease","ttl_ms","valid_for_ms"]
       type: "object"
     KeyChange:
@@ -3204,9 +3217,11 @@ components:
       properties:
         bind: {"$ref":"#/components/schemas/Bind","description":"Determines what keeps the lease alive."}
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the new lease."}
+        pid_ignored: {"description":"Why `pid` was ignored, for people. The lease then lasts its time to live.","type":"string"}
         revision: {"description":"The store's revision after the lease was granted.","format":"int64","type":"integer"}
         ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
         valid_for_ms: {"description":"Time in milliseconds, from this response on, during which nobody else can acquire what the lease protects.","format":"int64","type":"integer"}
+        watches_pid: {"description":"True if the exit of the process `pid` ends the lease. Missing without that query parameter.","type":"boolean"}
       required: ["lease","ttl_ms","valid_for_ms","bind","revision"]
       type: "object"
     LeaseMessage:
@@ -3246,7 +3261,8 @@ components:
         lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
-        remaining_ms: {"description":"Time in milliseconds until the lease expires if it is not renewed. Null if this node has given no lease deadline, or if the deadline has passed.","format":"int64","type":["integer","null"]}
+        remaining_ms: {"description":"Time in milliseconds until the lease expires if it is not renewed. Null if its service is unmanaged, or if the Raft leader does not respond. Lists and local reads count from the last renewal through this node, and have null without a lease deadline that has not passed.","format":"int64","type":["integer","null"]}
+        taken_over: {"description":"True if an operator has taken the lease over, so that it is not renewed any more.","type":"boolean"}
         timed: {"$ref":"#/components/schemas/Timed","description":"Present for a timed lock, except in the messages of a stream. `GET /v1/elections/{name}` also sets it for a candidate that leads in steps."}
         ttl_ms: {"description":"Time to live in milliseconds: the lease expires if it is not renewed for so long.","format":"int64","type":"integer"}
         uid: {"description":"The id of the user who requested the lease.","format":"int64","type":"integer"}
@@ -3483,9 +3499,11 @@ components:
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
         since_ms: {"description":"When the caller became the holder, in milliseconds since 1970. Absent for waiters, for shared locks, and in barriers.","format":"int64","type":"integer"}
+        taken_over: {"description":"True if an operator has taken the lease over, so that it is not renewed any more. Absent in the messages of a stream.","type":"boolean"}
         timed: {"$ref":"#/components/schemas/Timed","description":"Present for a timed lock, except in the messages of a stream. `GET /v1/elections/{name}` also sets it for a candidate that leads in steps."}
         token: {"description":"The fencing token of the queue entry. Every later entry has a greater one.","format":"int64","type":"integer"}
         uid: {"description":"The id of the user who requested the lease. Null if the lease has ended.","format":"int64","type":["integer","null"]}
+        unreachable: {"$ref":"#/components/schemas/Unreachable","description":"Present while the cluster cannot reach the entry's host, except in the messages of a stream."}
         value: {"description":"The value that a candidate of an election publishes. Absent in other queues.","type":"string"}
         value_base64: {"contentEncoding":"base64","description":"`value` in base64 with padding, for bytes that are not valid UTF-8.","type":"string"}
       required: ["token","lease","node","pid","uid","info"]
@@ -3749,7 +3767,8 @@ components:
         - `failed`: A job has failed, a file cannot be rendered, the rollout of a service file is incomplete, the host of a service receives no changes, a former host has failed to stop it, or a service has been unmanaged for a day.
         - `interrupted`: A job was interrupted.
         - `overdue`: A job is overdue.
-      enum: ["down","no_standby","address_conflict","failed","interrupted","overdue"]
+        - `unreachable`: The cluster cannot reach a host that runs it, and the lease of that host has not ended yet.
+      enum: ["down","no_standby","address_conflict","failed","interrupted","overdue","unreachable"]
       type: "string"
     ServiceReport:
       additionalProperties: false
@@ -3779,8 +3798,7 @@ components:
         - `failed`: The last run of a job has failed, or a file cannot be rendered.
         - `interrupted`: The last run of a job was stopped, or its host has failed.
         - `overdue`: A job should have run again by now.
-        - `unknown`: This node receives no changes and so cannot know, or this program does not know the value.
-      enum: ["running","starting","stopping","down","paused","ok","failed","interrupted","overdue","unknown"]
+      enum: ["running","starting","stopping","down","paused","ok","failed","interrupted","overdue"]
       type: "string"
     ServiceView:
       description: "A service, a virtual IP, a job, a set of rendered files, or the nightly backup."
@@ -4064,6 +4082,13 @@ components:
             version: {"description":"Number of writes since the key was created; 1 if this transaction created it.","format":"int64","type":"integer"}
           required: ["create_revision","mod_revision","version"]
           type: "object"
+      type: "object"
+    Unreachable:
+      description: "A lease is still valid, but nobody knows whether its holder works: the holder's member does not respond to the leader, or its agent is connected to no member."
+      properties:
+        lease_ends_ms: {"description":"When the lease ends unless it is renewed, in milliseconds since 1970.","format":"int64","type":"integer"}
+        since_ms: {"description":"When the leader noticed it, in milliseconds since 1970.","format":"int64","type":"integer"}
+      required: ["since_ms","lease_ends_ms"]
       type: "object"
     WantedMember:
       anyOf: [{"description":"The name of a current member.","type":"string"},{"$ref":"#/components/schemas/MemberAddress","description":"A node to connect to. A new node is added. A member that has a new data directory replaces its old incarnation. A member that is otherwise unchanged gets the new address."}]
