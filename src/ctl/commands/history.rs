@@ -29,7 +29,9 @@ pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
     let mut rows = vec![["HELD BY", "SINCE", "UNTIL", "END", "INFO"].map(str::to_owned).to_vec()];
     rows.extend(holders.iter().rev().map(|place| {
         let timed = place.timed;
-        let since = place.since_ms.or(place.joined_ms).map(time).unwrap_or_default();
+        // A shared holder may have waited for any time after it has joined the queue.
+        let joined = place.joined_ms.map(|at| format!("{} or later", time(at)));
+        let since = place.since_ms.map(time).or(joined).unwrap_or_default();
         let holder = holder(place.node.as_deref().unwrap_or(REMOVED), place.pid, place.uid);
         let until = timed.and_then(|it| it.ends_at_ms).map_or_else(|| "now".to_owned(), time);
         let end = match timed {
@@ -132,6 +134,10 @@ n1 pid 4 uid 0              1970-01-01T00:02:00Z  now                           
 n2 uid 0                    1970-01-01T00:01:00Z  1970-01-01T00:01:59Z  ended by n3 uid 5
 a removed node pid 8 uid 0  1970-01-01T00:00:00Z  1970-01-01T00:01:00Z  host lost";
         assert_eq!(history_page(&holders, &past), wanted);
+
+        let shared = r#"{"token":9,"lease":"2","mode":"shared","joined_ms":0}"#;
+        let page = history_page(&[serde_json::from_str(shared).unwrap()], &[]);
+        assert!(page.contains("1970-01-01T00:00:00Z or later  now"), "{page}");
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub(crate) async fn status(session: &Session) -> Result<u8, Failure> {
     let client = &session.client;
     let node = client.status().await?;
     if client.is_behind_agent() {
-        return agent_status(session, node);
+        return agent_status(session, node).await;
     }
 
     let local = ReadOptions::local();
@@ -107,13 +107,19 @@ pub(crate) fn no_majority(status: &StatusAnswer) -> Option<String> {
 }
 
 /// Prints what an agent may know, which includes no members and no services.
-fn agent_status(session: &Session, node: StatusAnswer) -> Result<u8, Failure> {
-    let ready = if node.ready { "ready" } else { "not ready" };
+async fn agent_status(session: &Session, node: StatusAnswer) -> Result<u8, Failure> {
+    let (ready, caveat) = if node.ready {
+        ("ready".to_owned(), "")
+    } else {
+        let error = session.client.ready().await.err();
+        let reason = error.map(|it| format!(": {}", escaped(it.to_string().as_bytes())));
+        (format!("not ready{}", reason.unwrap_or_default()), ", which may be out of date")
+    };
     let rows = [
         ("node", format!("{}, agent, {ready}", node.node)),
         ("cluster", format!("{} ({})", node.cluster, node.cluster_id)),
         ("version", format!("{} on its member", node.version)),
-        ("store", format!("revision {}", node.revision)),
+        ("store", format!("revision {}{caveat}", node.revision)),
     ];
     let page = table(&rows.map(|(name, text)| vec![format!("{name}:"), text]));
 

@@ -60,7 +60,7 @@ pub struct Overview {
     pub queues: Vec<QueueRow>,
     /// Says what `queues` lacks because a list is cut.
     pub queues_cut: Vec<String>,
-    /// The leases that this node renews and whose renewal is late.
+    /// The leases that this node renews and whose renewal is late. Without a leader, all of them.
     pub leases_at_risk: Vec<LeaseRow>,
     /// Says that not all leases were examined.
     pub leases_cut: Option<String>,
@@ -144,7 +144,9 @@ impl Observations {
         overview.queues.extend(elections);
 
         if let Ok(LeasesAnswer { leases, more, .. }) = leases {
-            overview.leases_at_risk = leases.iter().filter_map(lease_at_risk).collect();
+            let can_renew = overview.leader.is_some();
+            overview.leases_at_risk =
+                leases.iter().filter_map(|lease| lease_at_risk(lease, can_renew)).collect();
             overview.leases_cut =
                 more.then(|| format!("Only the first {} leases were examined.", leases.len()));
         }
@@ -255,11 +257,12 @@ fn member_row(status: &StatusAnswer, member: &MemberView) -> MemberRow {
 }
 
 /// Returns a row for a lease if the daemon of this host renews it, and the renewal is late. The
-/// daemon reports `at_risk` from half of the time to live on.
-fn lease_at_risk(lease: &LeaseView) -> Option<LeaseRow> {
+/// daemon reports `at_risk` from half of the time to live on. Without a leader, no renewal is
+/// possible, so the time does not matter.
+fn lease_at_risk(lease: &LeaseView, can_renew: bool) -> Option<LeaseRow> {
     let valid_for = lease.valid_for_ms?;
     let is_late = lease.remaining_ms.is_none_or(|remaining| remaining <= lease.ttl_ms / 2);
-    is_late.then(|| LeaseRow {
+    (is_late || !can_renew).then(|| LeaseRow {
         lease: lease.lease.to_string(),
         owner: owner(lease.node.as_deref(), lease.pid),
         info: preview(lease.info.as_bytes(), PREVIEW_CHARS_MAX),
@@ -360,6 +363,10 @@ mod tests {
         assert_eq!(overview.problems, ["the elections cannot be shown: not allowed"]);
         assert!(overview.events.is_empty());
         assert_eq!(overview.queues[0].holders[0].held_for, "1m");
+
+        let cut_off = observations.overview(responses(Value::Null, false, 4), begin);
+        let at_risk = Vec::from_iter(cut_off.leases_at_risk.iter().map(|lease| &*lease.lease));
+        assert_eq!(at_risk, ["a", "b", "c"]);
     }
 
     #[test]

@@ -142,7 +142,11 @@ impl Page {
 
         let leases = overview.leases_at_risk.iter().map(lease_cells).collect();
         let head = ["LEASE AT RISK", "OWNER", "LEFT", "INFO"];
-        self.add_list(&head, leases, Overflow::Wrap, "no lease of this host is at risk");
+        let none = match overview.outdated {
+            Some(_) => "whether leases of this host are at risk is unknown",
+            None => "no lease of this host is at risk",
+        };
+        self.add_list(&head, leases, Overflow::Wrap, none);
         if let Some(note) = &overview.leases_cut {
             self.add_wrapped(Style::Plain, note);
         }
@@ -408,6 +412,7 @@ v: show values    q: quit    lines that do not fit: 10
         let line = lines.iter().find(|line| line.text.starts_with("n2")).unwrap();
         assert_eq!(line.style, Style::Outdated);
         assert!(line.text.contains("unknown"), "{line:?}");
+        assert!(joined(&lines).contains("are at risk is unknown"), "{lines:?}");
     }
 
     #[test]

@@ -233,7 +233,8 @@ function showLists() {
   show(at('queues-cut'), lines(view.queues_cut));
   show(at('queues'), rowsOr(view.queues.flatMap(queueRows), 'No locks or elections to show.'));
   show(at('leases-cut'), lines([view.leases_cut]));
-  show(at('leases'), rowsOr(view.leases_at_risk.map(leaseRow), 'None to show.'));
+  const noLeases = isCurrent() ? 'None to show.' : 'Unknown.';
+  show(at('leases'), rowsOr(view.leases_at_risk.map(leaseRow), noLeases));
   for (const topic of ['members', 'queues', 'keys']) {
     const events = view.events.filter(event => event.topic === topic);
     show(at(`${topic}-events`), rowsOr(events.map(eventRow), 'None yet.'));

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{Shutdown, SocketAddr};
 use std::os::fd::AsFd;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -25,7 +25,7 @@ use crate::peer::transport::stall::{Delivery, OneWayStall};
 use crate::peer::transport::tcp_info::sending;
 use crate::pki::{AgentToken, Pin, PkiError, Urgency};
 use crate::sidecar::protocol::{
-    BEAT_EVERY, Beat, CA_HEADER, HOST_HEADER, SESSION_PATH, VERSION_HEADER,
+    BEAT_EVERY, Beat, CA_HEADER, HOST_HEADER, PROCESS_HEADER, SESSION_PATH, VERSION_HEADER,
 };
 
 /// The scheme and authority of all requests. HTTP/2 needs them, and members ignore them.
@@ -37,6 +37,8 @@ const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 const STREAM_WINDOW: u32 = 256 * 1024;
 /// So large that such callers delay no others.
 const CONNECTION_WINDOW: u32 = i32::MAX as u32;
+
+static PROCESS: LazyLock<u64> = LazyLock::new(random_u64);
 
 /// Why a member cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -53,7 +55,10 @@ pub(super) enum Fault {
     Refused(String),
     #[error("it does not respond")]
     Silent,
-    #[error("it does not respond to the handshake; unless it hangs, check the MTU of the path")]
+    #[error(
+        "it does not respond to the handshake; unless it hangs, check the MTU of the path, and \
+         that any proxy or load balancer reaches the member"
+    )]
     SilentHandshake,
     #[error("its beats arrive, but it receives nothing; check the MTU of the path")]
     Stalled,
@@ -249,6 +254,7 @@ impl Session {
         let link = Arc::new(Link { address, host, sender });
         let request = Request::get(format!("{ORIGIN}{SESSION_PATH}"))
             .header(VERSION_HEADER, quorumd_base::VERSION)
+            .header(PROCESS_HEADER, *PROCESS)
             .header(CA_HEADER, token.ca().to_string())
             .body(Full::default());
         let (head, beats) = link.send(request.expect("its parts are valid")).await?.into_parts();

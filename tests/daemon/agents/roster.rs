@@ -67,6 +67,34 @@ fn the_list_has_the_agents_and_keys_of_all_members_and_names_a_silent_one() {
 
 #[test]
 #[ignore = "slow"]
+fn without_a_leader_each_agent_counts_once_and_says_why_it_is_not_ready() {
+    let mut agents = AgentCluster::start(&[("shop", ALL)]);
+    let only_n1 = ["--members", &agents.members(&[0])];
+    let mut pod = agents.agent_with("shop", "pod", &only_n1);
+    let namesake = agents.connect(0, "shop");
+    let headers = [("quorumd-agent-process", "1")];
+    let _watch = namesake.send("GET /v1/watch?key=a", &headers, "").unwrap();
+    agents.cluster.nodes[1..].iter_mut().for_each(Node::kill);
+
+    // By the time that it gives up its first spare connection, it has opened several more.
+    wait_until("it gives up a connection", || pod.log().find("it is not ready"));
+    let member = &agents.cluster.nodes[0];
+    let counts = |count: usize| {
+        let list = member.get("/v1/agents").expect(200).json();
+        let metric = format!("quorumd_agents{{rule=\"shop\"}} {count}\n");
+        let has_rows = list["agents"].as_array().unwrap().len() == count;
+        (has_rows && member.get("/metrics").text().contains(&metric)).then_some(())
+    };
+    wait_until("both agents count once", || counts(2));
+
+    let page = expect_ctl(&pod.socket, 0, "status");
+    assert!(page.contains("agent, not ready: ") && page.contains("may be out of date"), "{page}");
+    pod.kill();
+    wait_until("only the namesake is left", || counts(1));
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_list_of_several_pages_has_each_row_once() {
     check_pages(210);
 }

@@ -224,7 +224,9 @@ impl Client {
         let host = last.as_ref().and_then(|it| it.agent.clone()).or_else(|| {
             let headers = &request.parts.headers;
             let name = headers.get(HOST_HEADER)?.to_str().ok().filter(|name| is_node_name(name))?;
-            self.connection.greeting.get_or_init(|| Greeting::new(name, headers));
+            if self.roster.greet(&self.connection, Greeting::new(name, headers)) {
+                self.connected.dec();
+            }
             Some(Arc::new(AgentHost::new(AgentName { host: Some(name), rule: &rule.rights.name })))
         });
         let invalid = || ApiError::invalid(format!("{HOST_HEADER} must be {NODE_NAME_RULE}"));
@@ -234,8 +236,9 @@ impl Client {
 
 impl Drop for Client {
     fn drop(&mut self) {
-        self.connected.dec();
-        self.roster.leave(&self.connection);
+        if self.roster.leave(&self.connection) {
+            self.connected.dec();
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use quorumd_base::lock;
 
 use super::budget::Budgets;
 use crate::host::AccessRules;
-use crate::sidecar::protocol::{CA_HEADER, VERSION_HEADER};
+use crate::sidecar::protocol::{CA_HEADER, PROCESS_HEADER, VERSION_HEADER};
 
 /// A refusal is a problem for so long.
 const REFUSALS_KEPT_FOR: Duration = Duration::from_secs(60);
@@ -29,6 +29,8 @@ struct Tables {
     /// By a number that follows the order of their arrival.
     connections: BTreeMap<u64, Arc<Connection>>,
     next_number: u64,
+    /// The connections of each process. An agent opens several while no member is ready.
+    processes: BTreeMap<Process, BTreeSet<u64>>,
     /// When a connection with each key has last begun or ended.
     key_uses: BTreeMap<String, Instant>,
     /// When each limit of each rule has last refused something.
@@ -38,6 +40,9 @@ struct Tables {
     /// The members that had other rules at the last comparison.
     differing_members: BTreeSet<String>,
 }
+
+/// The rule, key, host and random number that the connections of one agent have in common.
+type Process = [String; 4];
 
 /// Why a connection has ended before it had a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +65,7 @@ pub(crate) struct Greeting {
     pub host: String,
     pub version: Option<String>,
     token_ca: Option<String>,
+    process: Option<String>,
 }
 
 /// One connection of an agent.
@@ -82,11 +88,21 @@ impl Greeting {
                 && text.bytes().all(|byte| byte.is_ascii_graphic());
             is_word.then(|| text.to_owned())
         };
-        Self { host: host.to_owned(), version: word(VERSION_HEADER), token_ca: word(CA_HEADER) }
+        Self {
+            host: host.to_owned(),
+            version: word(VERSION_HEADER),
+            token_ca: word(CA_HEADER),
+            process: word(PROCESS_HEADER),
+        }
     }
 }
 
 impl Connection {
+    fn process(&self) -> Option<Process> {
+        let Greeting { host, process, .. } = self.greeting.get()?;
+        Some([&self.rule, &self.handshake.key, host, process.as_ref()?].map(String::clone))
+    }
+
     /// Returns true if the agent's token does not name `current`.
     pub(crate) fn has_outdated_ca(&self, current: Option<&str>) -> bool {
         let stated = self.greeting.get().and_then(|greeting| greeting.token_ca.as_deref());
@@ -112,15 +128,39 @@ impl Roster {
         connection
     }
 
-    pub(crate) fn leave(&self, connection: &Connection) {
+    /// Notes the first greeting. Returns true if that agent has another connection already.
+    pub(crate) fn greet(&self, connection: &Connection, greeting: Greeting) -> bool {
+        let mut tables = lock(&self.0);
+        let process = connection.greeting.set(greeting).ok().and_then(|()| connection.process());
+        let Some(process) = process else { return false };
+        let numbers = tables.processes.entry(process).or_default();
+        numbers.insert(connection.number);
+        numbers.len() > 1
+    }
+
+    /// Removes a connection. Returns true if it was the last one of its agent.
+    pub(crate) fn leave(&self, connection: &Connection) -> bool {
         let mut tables = lock(&self.0);
         tables.connections.remove(&connection.number);
         tables.key_uses.insert(connection.handshake.key.clone(), Instant::now());
+
+        let Some(process) = connection.process() else { return true };
+        let numbers = tables.processes.entry(process.clone()).or_default();
+        numbers.remove(&connection.number);
+        let was_last = numbers.is_empty();
+        if was_last {
+            tables.processes.remove(&process);
+        }
+        was_last
     }
 
-    /// Returns the connections from the number `first` on.
+    /// Returns the oldest connection of each agent, from the number `first` on.
     pub(crate) fn connections(&self, first: u64) -> Vec<Arc<Connection>> {
-        lock(&self.0).connections.range(first..).map(|(_, it)| it.clone()).collect()
+        let tables = lock(&self.0);
+        let spares: BTreeSet<&u64> =
+            tables.processes.values().flat_map(|it| it.iter().skip(1)).collect();
+        let connections = tables.connections.range(first..);
+        connections.filter(|(number, _)| !spares.contains(number)).map(|it| it.1.clone()).collect()
     }
 
     /// Notes that an agent has proved a listed key, even if a limit then refuses it.
