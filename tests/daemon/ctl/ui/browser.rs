@@ -2,11 +2,15 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::support::harness::{Cluster, Process, has, leave_to_root, test_directory, wait_until};
+
+/// One Chromium can keep two cores busy, so several would starve the daemons of all tests.
+static ONLY_BROWSER: Mutex<()> = Mutex::new(());
 
 /// Chromium, controlled by the DevTools protocol through a pipe: JSON messages that end with a zero
 /// byte. Dropping it ends Chromium.
@@ -17,6 +21,7 @@ pub struct Browser {
     last_id: u64,
     _process: Process,
     _profile: TempDir,
+    _turn: MutexGuard<'static, ()>,
 }
 
 impl Browser {
@@ -27,6 +32,7 @@ impl Browser {
             return None;
         }
 
+        let turn = ONLY_BROWSER.lock().unwrap_or_else(PoisonError::into_inner);
         let profile = test_directory();
         // Chromium reads requests from descriptor 3, and writes responses to descriptor 4.
         let script = "exec chromium \"$@\" 3<&0 4>&1 </dev/null >/dev/null 2>&1";
@@ -47,6 +53,7 @@ impl Browser {
             last_id: 0,
             _process: process,
             _profile: profile,
+            _turn: turn,
         };
         if browser.send("Browser.getVersion", json!({})).is_none() {
             leave_to_root("Chromium does not run for this user");
