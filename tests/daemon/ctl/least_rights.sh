@@ -86,10 +86,14 @@ user() {
 }
 root() { quorumctl "$@"; }
 
-# The same in the background. `printed` shows the output of the user's command.
+# Makes a file the user's own, as if the user's shell had created it.
+give() { touch "$1" && chown "$uid" "$1"; }
+
+# Run quorumctl in the background. `printed` shows the output of the user's command.
 user_starts() {
     echo "+ quorumctl $* &"
     : >/run/user.log
+    give /run/user.log
     "${as_user[@]}" quorumctl "$@" &>>/run/user.log &
 }
 root_starts() { quorumctl "$@" &>>/run/root.log & }
