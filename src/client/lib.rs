@@ -38,6 +38,7 @@ mod connection;
 mod error;
 mod fence;
 mod hold;
+#[cfg(feature = "views")]
 mod holder_text;
 mod key_log;
 mod kv;
