@@ -82,12 +82,8 @@ impl Client {
         let mut all = DiffAnswer::default();
         loop {
             let start_after = all.keys.last().map(|last| last.key.clone()).unwrap_or_default();
-            let call = Call::new(Method::GET, "/v1/diff")
-                .query("prefix", prefix.as_ref())
-                .query("since", since.to_string())
-                .query("start_after", start_after)
-                .scanning();
-            let page: DiffAnswer = self.json(&call).await?;
+            let call = diff_call(prefix.as_ref(), since).query("start_after", start_after);
+            let page: DiffAnswer = self.json(&call.scanning()).await?;
             all.keys.extend(page.keys);
             all.unchanged += page.unchanged;
             all.compacted |= page.compacted;
@@ -98,6 +94,20 @@ impl Client {
                 return Ok(all);
             }
         }
+    }
+
+    /// Returns false if [`Client::diff`] would certainly find no key. Transfers at most one key.
+    #[doc(hidden)]
+    pub async fn may_differ(
+        &self,
+        prefix: &[u8],
+        since: u64,
+        read: &ReadOptions,
+    ) -> Result<bool, Error> {
+        let call = diff_call(prefix, since).query("limit", "1").read(read).scanning();
+        let page: DiffAnswer = self.json(&call).await?;
+        let has_whole_history = !page.compacted && page.epoch_revision <= since;
+        Ok(!has_whole_history || !page.keys.is_empty())
     }
 
     /// Returns the jumps that lead from earlier epochs to the current one.
@@ -164,4 +174,8 @@ impl Client {
         };
         self.json(&call.write(options)).await
     }
+}
+
+fn diff_call(prefix: &[u8], since: u64) -> Call {
+    Call::new(Method::GET, "/v1/diff").query("prefix", prefix).query("since", since.to_string())
 }

@@ -292,7 +292,7 @@ pub enum TxnOperation {
 }
 
 /// One key, or all keys with a prefix.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(inline, rename_all = "snake_case"))]
 pub enum Target {

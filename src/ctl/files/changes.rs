@@ -3,60 +3,103 @@
 //! The revisions come from the logs of the keys, not from the watches. So they are also known after
 //! a restart, with `--once`, and if one key of a pair was changed again.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorumd_client::{Client, Error, ListOptions, LogOptions, Target};
+use quorumd_client::{Client, Error, ListOptions, LogOptions, ReadOptions, Target};
 
-use super::inputs::{Inputs, Position, list};
+use super::inputs::{Inputs, Position, TargetKeys, count, list};
 
 /// Number of keys of one file whose logs are read. Only the last change of the other keys counts.
 const LOGS_MAX: usize = 64;
 /// Number of changes that are read from one log.
 const LOG_CHANGES_MAX: u64 = 64;
 
-/// Returns the revisions after `since` in which one of the inputs was set or deleted.
-pub(super) async fn revisions(
-    client: &Client,
-    inputs: &Inputs,
-    since: Position,
-) -> Result<BTreeSet<u64>, Error> {
-    let now = inputs.position;
-    let since =
-        if now.is_newer_than(&since) && now.epoch == since.epoch { since.revision } else { 0 };
-    let changed = || inputs.records().filter(|record| record.mod_revision > since);
-    let mut revisions: BTreeSet<u64> = changed().map(|record| record.mod_revision).collect();
-    let mut keys = absent_keys(client, inputs, since).await?;
-    keys.extend(changed().filter(|record| record.version > 1).map(|record| record.key.clone()));
-    let limit = Some(LOG_CHANGES_MAX);
-    let revision = Some(now.revision);
-    let options = LogOptions { limit, revision, read: now.read_options(client) };
-    for key in keys.iter().take(LOGS_MAX) {
-        let log = if_available(client.log(key, &options).await.map(|log| log.changes))?;
-        revisions.extend(log.iter().map(|change| change.revision).filter(|it| *it > since));
-    }
-    Ok(revisions)
+/// The past of the keys at one position. No part of it is read twice, however many files need it.
+pub(super) struct Past<'a> {
+    client: &'a Client,
+    now: Position,
+    /// The keys of a prefix that existed at a revision, and no longer do.
+    deleted: BTreeMap<(Bytes, u64), Vec<Bytes>>,
+    /// The revisions of the last changes of a key.
+    logs: BTreeMap<Bytes, Vec<u64>>,
 }
 
-/// Returns the keys that may have been deleted after `since`.
-async fn absent_keys(client: &Client, inputs: &Inputs, since: u64) -> Result<Vec<Bytes>, Error> {
-    let mut keys = Vec::new();
-    for target in inputs.targets() {
-        match target {
-            Target::Key(key) => keys.push(key.clone()),
-            Target::Prefix(_) if since == 0 => {}
-            Target::Prefix(prefix) => {
-                let revision = Some(since);
-                let read = inputs.position.read_options(client);
-                let options =
-                    ListOptions { keys_only: true, revision, read, ..ListOptions::default() };
-                let former = if_available(list(client, prefix, options).await)?;
-                keys.extend(former.into_iter().map(|record| record.key));
+impl<'a> Past<'a> {
+    pub(super) fn new(client: &'a Client, now: Position) -> Self {
+        Self { client, now, deleted: BTreeMap::new(), logs: BTreeMap::new() }
+    }
+
+    /// Returns the revisions after `since` in which one of the inputs was set or deleted.
+    pub(super) async fn revisions(
+        &mut self,
+        inputs: &Inputs,
+        since: Position,
+    ) -> Result<BTreeSet<u64>, Error> {
+        let since = if self.now.continues(&since) { since.revision } else { 0 };
+        let changed = || inputs.records().filter(|record| record.mod_revision > since);
+        let mut revisions: BTreeSet<u64> = changed().map(|record| record.mod_revision).collect();
+
+        let mut keys = Vec::new();
+        for part in inputs.parts() {
+            keys.extend(self.absent_keys(part, since).await?);
+        }
+        keys.extend(changed().filter(|record| record.version > 1).map(|record| record.key.clone()));
+        for key in keys.iter().take(LOGS_MAX) {
+            revisions.extend(self.log(key).await?.iter().filter(|revision| **revision > since));
+        }
+        Ok(revisions)
+    }
+
+    /// Returns the keys that may have been deleted after `since`.
+    async fn absent_keys(&mut self, part: &TargetKeys, since: u64) -> Result<Vec<Bytes>, Error> {
+        match &part.target {
+            Target::Key(key) if part.records().is_empty() => Ok(vec![key.clone()]),
+            Target::Prefix(prefix) if since > 0 => {
+                let id = (prefix.clone(), since);
+                if !self.deleted.contains_key(&id) {
+                    let read = self.now.read_options(self.client);
+                    let deleted = deleted_keys(self.client, prefix, part, since, read).await;
+                    self.deleted.insert(id.clone(), if_available(deleted)?);
+                }
+                Ok(self.deleted[&id].clone())
             }
+            Target::Key(_) | Target::Prefix(_) => Ok(Vec::new()),
         }
     }
-    keys.retain(|key| !inputs.contains(key));
-    Ok(keys)
+
+    async fn log(&mut self, key: &Bytes) -> Result<&[u64], Error> {
+        if !self.logs.contains_key(key) {
+            let options = LogOptions {
+                limit: Some(LOG_CHANGES_MAX),
+                revision: Some(self.now.revision),
+                read: self.now.read_options(self.client),
+            };
+            let log = if_available(self.client.log(key, &options).await.map(|log| log.changes))?;
+            self.logs.insert(key.clone(), log.iter().map(|change| change.revision).collect());
+        }
+        Ok(&self.logs[key])
+    }
+}
+
+/// Returns the keys that a prefix had at the revision `since`, and that `current` lacks.
+async fn deleted_keys(
+    client: &Client,
+    prefix: &[u8],
+    current: &TargetKeys,
+    since: u64,
+    read: ReadOptions,
+) -> Result<Vec<Bytes>, Error> {
+    // Usually all keys have survived, which their number shows without a list.
+    let survivors = current.records().iter().filter(|it| it.create_revision <= since).count();
+    if count(client, prefix, since, read).await? == survivors {
+        return Ok(Vec::new());
+    }
+
+    let revision = Some(since);
+    let options = ListOptions { keys_only: true, revision, read, ..ListOptions::default() };
+    let former = list(client, prefix, options).await?.into_iter().map(|record| record.key);
+    Ok(former.filter(|key| current.get(key).is_none()).collect())
 }
 
 /// A past that was compacted must not keep a file from being rendered.

@@ -1,8 +1,7 @@
 //! The keys that a file is rendered from, all read at one revision.
 
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorumd_base::limits;
@@ -56,6 +55,12 @@ impl Position {
     pub(super) fn is_newer_than(&self, other: &Self) -> bool {
         self.cluster == other.cluster && (self.epoch, self.revision) > (other.epoch, other.revision)
     }
+
+    /// Returns true if `self` is the state `earlier`, or a later one of the same epoch.
+    pub(super) fn continues(&self, earlier: &Self) -> bool {
+        (self.cluster, self.epoch) == (earlier.cluster, earlier.epoch)
+            && self.revision >= earlier.revision
+    }
 }
 
 /// Returns the revision of a linearizable read. An entry whose keys are forbidden does not fail the
@@ -90,10 +95,22 @@ async fn revision_of_read(client: &Client, target: &Target) -> Result<u64, Error
 #[derive(Clone, Debug)]
 pub(super) struct Inputs {
     pub(super) position: Position,
-    targets: Vec<Target>,
-    records: BTreeMap<Bytes, Record>,
+    /// One part for each of the file's [`targets`], in their order. Files share the parts.
+    parts: Vec<Arc<TargetKeys>>,
     /// The list of services, if the file is made from it.
     pub(super) services: Vec<ServiceView>,
+}
+
+/// The records of one key or prefix.
+#[derive(Debug)]
+pub(super) struct TargetKeys {
+    pub(super) target: Target,
+    /// In byte order. Incomplete if they exceed what one file may read.
+    records: Vec<Record>,
+    /// The size of all keys and values.
+    bytes: usize,
+    /// Changes whenever one of the keys is set or deleted.
+    stamp: u64,
 }
 
 /// Returns the status of a daemon that has started. A starting daemon does not know its cluster.
@@ -103,7 +120,7 @@ pub(super) async fn status(client: &Client) -> Result<StatusAnswer, String> {
     has_started.then_some(status).ok_or_else(|| "the daemon has not started yet".to_owned())
 }
 
-/// Returns the keys and prefixes that an entry reads.
+/// Returns the keys and prefixes that an entry reads, in byte order. They do not overlap.
 pub(super) fn targets(entry: &FileOptions) -> Vec<Target> {
     let (keys, prefixes) = match &entry.content {
         ContentOptions::Key(key) => (std::slice::from_ref(key), &[][..]),
@@ -112,7 +129,40 @@ pub(super) fn targets(entry: &FileOptions) -> Vec<Target> {
     };
     let bytes = |text: &String| Bytes::copy_from_slice(text.as_bytes());
     let keys = keys.iter().chain(&entry.required).map(|key| Target::Key(bytes(key)));
-    keys.chain(prefixes.iter().map(|prefix| Target::Prefix(bytes(prefix)))).collect()
+    disjoint(keys.chain(prefixes.iter().map(|prefix| Target::Prefix(bytes(prefix)))).collect())
+}
+
+/// Sorts the targets, and removes each one that is a part of another.
+fn disjoint(mut targets: Vec<Target>) -> Vec<Target> {
+    // A prefix then comes directly before all that it covers.
+    targets.sort_by_key(|target| (start(target).clone(), matches!(target, Target::Key(_))));
+    targets.dedup_by(|later, earlier| selects(earlier, start(later)));
+    targets
+}
+
+fn start(target: &Target) -> &Bytes {
+    match target {
+        Target::Key(start) | Target::Prefix(start) => start,
+    }
+}
+
+fn selects(target: &Target, key: &[u8]) -> bool {
+    match target {
+        Target::Key(selected) => selected == key,
+        Target::Prefix(prefix) => key.starts_with(prefix),
+    }
+}
+
+/// Returns the number of keys that a prefix had at a revision.
+pub(super) async fn count(
+    client: &Client,
+    prefix: &[u8],
+    revision: u64,
+    read: ReadOptions,
+) -> Result<usize, Error> {
+    let revision = Some(revision);
+    let options = ListOptions { count_only: true, revision, read, ..ListOptions::default() };
+    Ok(client.list(prefix, &options).await?.count as usize)
 }
 
 /// Returns the records of a prefix. Stops as soon as they exceed what one file may read.
@@ -126,92 +176,120 @@ pub(super) async fn list(
         let page = client.list(prefix, &options).await?;
         options.start_after = page.keys.last().map(|record| record.key.clone());
         records.extend(page.keys);
-        if !page.more || exceed_limits(records.iter()) {
+        if !page.more || exceed_limits(records.len(), size(&records)) {
             return Ok(records);
         }
     }
 }
 
-fn exceed_limits<'a>(records: impl ExactSizeIterator<Item = &'a Record>) -> bool {
+fn size(records: &[Record]) -> usize {
     let size = |record: &Record| record.key.len() + record.value.as_ref().map_or(0, Bytes::len);
-    records.len() > limits::TXN_READ_KEYS_MAX
-        || records.map(size).sum::<usize>() > limits::TXN_READ_BYTES_MAX
+    records.iter().map(size).sum()
 }
 
-impl Inputs {
-    /// Reads all targets as they were at `position`. The keys of all files together may be too many
-    /// for one transaction.
+fn exceed_limits(keys: usize, bytes: usize) -> bool {
+    keys > limits::TXN_READ_KEYS_MAX || bytes > limits::TXN_READ_BYTES_MAX
+}
+
+impl TargetKeys {
+    fn new(target: Target, records: Vec<Record>) -> Self {
+        let mut hasher = DefaultHasher::new();
+        records.iter().for_each(|record| (&record.key, record.mod_revision).hash(&mut hasher));
+        Self { target, bytes: size(&records), stamp: hasher.finish(), records }
+    }
+
+    /// Reads a target as it was at `position`. The keys of all files together may be too many for
+    /// one transaction.
     pub(super) async fn read(
         client: &Client,
-        targets: Vec<Target>,
+        target: &Target,
         position: Position,
     ) -> Result<Self, Error> {
         let revision = Some(position.revision);
         let read = position.read_options(client);
-        let mut records = BTreeMap::new();
-
-        for target in &targets {
-            let found = match target {
-                Target::Key(key) => {
-                    Vec::from_iter(client.get_with(key, &GetOptions { revision, read }).await?)
+        let records = match target {
+            Target::Key(key) => {
+                let mut record = client.get_with(key, &GetOptions { revision, read }).await?;
+                // A value that is kept would otherwise keep the whole buffer of its connection.
+                if let Some(value) = record.as_mut().and_then(|record| record.value.as_mut()) {
+                    *value = Bytes::copy_from_slice(value);
                 }
-                Target::Prefix(prefix) => {
-                    let options = ListOptions { revision, read, ..ListOptions::default() };
-                    list(client, prefix, options).await?
-                }
-            };
-
-            records.extend(found.into_iter().map(|record| (record.key.clone(), record)));
-            if exceed_limits(records.values()) {
-                break;
+                Vec::from_iter(record)
             }
-        }
-
-        Ok(Self { position, targets, records, services: Vec::new() })
+            Target::Prefix(prefix) => {
+                let options = ListOptions { revision, read, ..ListOptions::default() };
+                list(client, prefix, options).await?
+            }
+        };
+        Ok(Self::new(target.clone(), records))
     }
 
-    /// Refuses inputs that [`read`](Self::read) has left incomplete.
-    pub(super) fn within_limits(self) -> Result<Self, String> {
-        if exceed_limits(self.records.values()) {
+    pub(super) fn records(&self) -> &[Record] {
+        &self.records
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn exceed_limits(&self) -> bool {
+        exceed_limits(self.records.len(), self.bytes)
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Record> {
+        self.starting_at(key).first().filter(|record| record.key == key)
+    }
+
+    fn starting_at(&self, key: &[u8]) -> &[Record] {
+        &self.records[self.records.partition_point(|record| &record.key[..] < key)..]
+    }
+}
+
+impl Inputs {
+    pub(super) fn new(position: Position) -> Self {
+        Self { position, parts: Vec::new(), services: Vec::new() }
+    }
+
+    /// Adds the keys of the next target. Fails if the file may not read so much.
+    pub(super) fn add(&mut self, part: Arc<TargetKeys>) -> Result<(), String> {
+        self.parts.push(part);
+        let keys = self.parts().map(|part| part.records.len()).sum();
+        if exceed_limits(keys, self.parts().map(TargetKeys::bytes).sum()) {
             let keys = limits::TXN_READ_KEYS_MAX;
             let bytes = limits::TXN_READ_BYTES_MAX;
             return Err(format!("the file would read more than {keys} keys or {bytes} bytes"));
         }
-        Ok(self)
+        Ok(())
     }
 
     /// Returns a number that changes whenever one of the keys is set or deleted.
     pub(super) fn stamp(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.position.cluster.0, self.position.epoch).hash(&mut hasher);
-        self.records().for_each(|record| (&record.key, record.mod_revision).hash(&mut hasher));
+        self.parts().for_each(|part| part.stamp.hash(&mut hasher));
         hasher.finish()
     }
 
-    pub(super) fn targets(&self) -> &[Target] {
-        &self.targets
+    pub(super) fn parts(&self) -> impl Iterator<Item = &TargetKeys> {
+        self.parts.iter().map(Arc::as_ref)
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
-        self.records.values()
+        self.parts().flat_map(TargetKeys::records)
     }
 
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
-        self.records.contains_key(key)
+    fn part_with(&self, key: &str) -> Option<&TargetKeys> {
+        self.parts().find(|part| selects(&part.target, key.as_bytes()))
     }
 
     /// Returns the value of a key as bytes.
     pub(super) fn bytes(&self, key: &str) -> Option<&Bytes> {
-        self.records.get(key.as_bytes())?.value.as_ref()
+        self.part_with(key)?.get(key.as_bytes())?.value.as_ref()
     }
 
     /// Returns the value of a key as text. Fails for a key that the entry does not list.
     pub(super) fn key(&self, key: &str) -> Result<Option<String>, String> {
-        let listed = self.targets.iter().any(|target| match target {
-            Target::Key(listed) => listed == key.as_bytes(),
-            Target::Prefix(prefix) => key.as_bytes().starts_with(prefix),
-        });
-        if !listed {
+        if self.part_with(key).is_none() {
             return Err(format!("the key {key:?} is neither in `keys` nor under `prefixes`"));
         }
         self.bytes(key).map(|value| text(key.as_bytes(), value)).transpose()
@@ -220,18 +298,15 @@ impl Inputs {
     /// Returns the keys with a prefix in byte order. Fails for a prefix that the entry does not
     /// list.
     pub(super) fn keys(&self, prefix: &str) -> Result<Vec<Listed>, String> {
-        let listed = self.targets.iter().any(|target| match target {
-            Target::Key(_) => false,
-            Target::Prefix(listed) => prefix.as_bytes().starts_with(listed),
-        });
-        if !listed {
+        let part = self.part_with(prefix).filter(|part| matches!(part.target, Target::Prefix(_)));
+        let Some(part) = part else {
             return Err(format!("the prefix {prefix:?} is not under `prefixes`"));
-        }
-        let from = (Bound::Included(prefix.as_bytes()), Bound::Unbounded);
-        let records = self.records.range::<[u8], _>(from);
-        let under = records.take_while(|(key, _)| key.starts_with(prefix.as_bytes()));
+        };
+        let records = part.starting_at(prefix.as_bytes()).iter();
+        let under = records.take_while(|record| record.key.starts_with(prefix.as_bytes()));
         under
-            .map(|(bytes, record)| {
+            .map(|record| {
+                let bytes = &record.key;
                 let key = text(bytes, bytes)?;
                 Ok(Listed {
                     name: key[prefix.len()..].to_owned(),
@@ -274,11 +349,30 @@ impl Inputs {
         };
         let keys = keys.iter().map(|key| Target::Key(bytes(key)));
         let targets = keys.chain(prefixes.iter().map(|prefix| Target::Prefix(bytes(prefix))));
-        Self {
-            position: Position::default(),
-            targets: targets.collect(),
-            records: records.iter().map(record).map(|it| (it.key.clone(), it)).collect(),
-            services: Vec::new(),
+        let part = |target: Target| {
+            let mut records: Vec<Record> = records.iter().map(record).collect();
+            records.retain(|record| selects(&target, &record.key));
+            records.sort_by(|one, other| one.key.cmp(&other.key));
+            Arc::new(TargetKeys::new(target, records))
+        };
+        let parts = disjoint(targets.collect()).into_iter().map(part).collect();
+        Self { parts, ..Self::new(Position::default()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Inputs;
+
+    #[test]
+    fn a_key_counts_once_however_many_targets_select_it() {
+        let records: &[(&str, &[u8])] = &[("a", b"1"), ("a/b/c", b"2"), ("b", b"3"), ("c", b"4")];
+        let inputs = Inputs::given(&["c", "a/b/c", "b", "c", "a"], &["a/b/", "b", "a/"], records);
+        let keys: Vec<_> = inputs.records().map(|record| record.key.clone()).collect();
+        assert_eq!(keys, ["a", "a/b/c", "b", "c"]);
+        for prefix in ["a/", "a/b/", "b"] {
+            assert_eq!(inputs.keys(prefix).unwrap().len(), 1, "{prefix}");
         }
+        assert!(inputs.keys("a").is_err() && inputs.keys("c").is_err());
     }
 }

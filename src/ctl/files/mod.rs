@@ -6,8 +6,9 @@
 //! - `config.rs` reads the configuration file into `options.rs`.
 //! - `run.rs` starts the tasks, and handles signals. `status.rs` reports their results, without
 //!   the part of a `failure.rs` that may quote a value.
-//! - `renderer.rs` reads the keys of all rendered files (`inputs.rs`), and finds those that change
-//!   together (`changes.rs`). `batch.rs` installs and reloads them.
+//! - `renderer.rs` takes the keys of each rendered file (`inputs.rs`) from one shared copy
+//!   (`key_cache.rs`), and finds the files that change together (`changes.rs`). `batch.rs` installs
+//!   and reloads them.
 //! - `rendered_file.rs` has the steps for one file: it makes the content (`content.rs`,
 //!   `template/`, `variables.rs`), replaces the file (`target_file.rs`) and runs commands
 //!   (`command.rs`). `scripts.rs` finds out whether a command uses the paths that it is given.
@@ -32,6 +33,7 @@ mod failure;
 mod files_test;
 mod follow;
 mod inputs;
+mod key_cache;
 mod key_probe;
 mod options;
 mod publish_note;

@@ -18,7 +18,8 @@ use quorumd_base::{limits, log};
 use quorumd_client::messages::StatusAnswer;
 use quorumd_client::{
     AccessCheckRequest, AccessRight, Client, Code, Compare, CompareOp, DeleteOptions, Error, Field,
-    ListOptions, Operand, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, WriteOptions,
+    ListOptions, Operand, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, TxnResult,
+    WriteOptions,
 };
 
 use super::follow::Next;
@@ -324,7 +325,15 @@ impl Publisher {
         mut before: BTreeMap<String, KeyNow>,
     ) -> Result<(), Error> {
         let current = directory.files.keys().chain(directory.present.keys());
-        let names = current.chain(self.note.files.keys()).collect();
+        let mut names: BTreeSet<&String> = current.chain(self.note.files.keys()).collect();
+        if self.entry.on_conflict == OnConflict::FileWins {
+            // A file about whose key nothing is known is written, whatever a probe would find.
+            names.retain(|name| {
+                self.note.knows(name)
+                    || before.contains_key(*name)
+                    || directory.present.contains_key(*name)
+            });
+        }
         let probe = self.probe.get_or_insert_with(KeyProbe::new);
 
         // The decision about a changed file must not rest on an old revision of its key.
@@ -354,6 +363,7 @@ impl Publisher {
         let listed = self.client.list_all_with(&prefix, options).await;
 
         self.keys.clear();
+        let mut changed = Vec::new();
         for record in listed.map_err(|error| error.to_string())? {
             let name =
                 record.key.get(prefix.len()..).and_then(|name| std::str::from_utf8(name).ok());
@@ -362,16 +372,43 @@ impl Publisher {
                 continue;
             };
 
-            let key = match before.remove(name).filter(|it| it.revision == record.mod_revision) {
-                Some(known) => known,
-                None => {
-                    let record = self.client.get(&record.key).await;
-                    let Some(record) = record.map_err(|error| error.to_string())? else { continue };
-                    let value = record.value.unwrap_or_default();
-                    KeyNow { hash: hash(&value), revision: record.mod_revision }
+            match before.remove(name).filter(|it| it.revision == record.mod_revision) {
+                Some(known) => {
+                    self.keys.insert(name.to_owned(), known);
                 }
+                None => changed.push(name.to_owned()),
+            }
+        }
+        self.read_values(&changed).await.map_err(|error| error.to_string())
+    }
+
+    /// Reads the named keys, many in one request. A list would also transfer the values of all
+    /// other keys under the prefix.
+    async fn read_values(&mut self, mut names: &[String]) -> Result<(), Error> {
+        let mut batch_max = limits::TXN_OPERATIONS_MAX;
+        while !names.is_empty() {
+            let (batch, rest) = names.split_at(names.len().min(batch_max));
+            let then = batch.iter().map(|name| TxnOperation::Get(Target::Key(self.key(name))));
+            let request = TxnRequest { then: then.collect(), ..TxnRequest::default() };
+            let results = match self.client.txn(&request, &WriteOptions::default()).await {
+                // The sizes of the values are not known before they are read.
+                Err(error) if error.code() == Some(Code::TooLarge) && batch.len() > 1 => {
+                    batch_max = batch.len() / 2;
+                    continue;
+                }
+                response => response?.results,
             };
-            self.keys.insert(name.to_owned(), key);
+
+            for (name, result) in batch.iter().zip(results) {
+                if let TxnResult::Get { keys, .. } = result
+                    && let Some(record) = keys.first()
+                {
+                    let hash = hash(record.value.as_deref().unwrap_or_default());
+                    self.keys.insert(name.clone(), KeyNow { hash, revision: record.mod_revision });
+                }
+            }
+            names = rest;
+            batch_max = (batch_max * 2).min(limits::TXN_OPERATIONS_MAX);
         }
         Ok(())
     }

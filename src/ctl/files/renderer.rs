@@ -1,27 +1,29 @@
 //! Decides which rendered files are updated when, and which of them together.
 //!
-//! Each round reads the keys of all files at one revision, because the watch of one file may report
-//! a transaction later than that of another file. Files that have changed in the same revision
-//! start together or wait together. They run as a batch (`batch.rs`) in a task of its own, so that
-//! a slow command delays only the files that have to do with it.
+//! A round takes all keys from one revision (`key_cache.rs`). If a file has changed, the round
+//! looks at all other files too, because the watch of one file may report a transaction later than
+//! that of another file. Files that have changed in the same revision start together or wait
+//! together. They run as a batch (`batch.rs`) in a task of its own, so that a slow command delays
+//! only the files that have to do with it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorumd_client::{Client, Code, Error, ReadOptions};
+use quorumd_client::{Client, Error, ReadOptions, Target};
 use quorumd_support::os::Backoff;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 use super::batch::{self, Update, may_share_program};
-use super::changes::{self, linked_sets};
+use super::changes::{Past, linked_sets};
 use super::failure::Failure;
 use super::follow::{IDLE_MAX, RETRY_PAUSES, watch};
 use super::inputs::{Inputs, Position, targets};
+use super::key_cache::{KeyCache, is_compacted};
 use super::options::{ContentOptions, FileOptions};
 use super::rendered_file::RenderedFile;
 use super::scripts::CheckKind;
@@ -40,6 +42,9 @@ pub(super) struct Renderer {
     client: Client,
     status: Status,
     slots: Vec<Slot>,
+    /// The targets of all files, each once.
+    targets: Vec<Target>,
+    cache: KeyCache,
     /// Holds a permit if an alarm has rung.
     bell: Arc<Notify>,
     batches: JoinSet<Vec<Update>>,
@@ -63,6 +68,7 @@ impl Alarm {
 struct Slot {
     name: String,
     entry: FileOptions,
+    targets: Vec<Target>,
     /// True if the check sees unchecked content at the path of the file, and no reload command says
     /// which program reads the file. No reload may run during such a check.
     excludes_reloads: bool,
@@ -107,6 +113,7 @@ impl Renderer {
             Slot {
                 name,
                 excludes_reloads: entry.reload.is_none() && check == Some(CheckKind::InPlace),
+                targets: targets(&entry),
                 entry,
                 current_at: file.current_at(),
                 file: Some(file),
@@ -120,8 +127,11 @@ impl Renderer {
             }
         };
 
-        let slots = entries.into_iter().map(slot).collect();
-        Self { client, status, slots, bell, batches: JoinSet::new() }
+        let slots: Vec<Slot> = entries.into_iter().map(slot).collect();
+        let targets = BTreeSet::from_iter(slots.iter().flat_map(|slot| &slot.targets));
+        let targets = targets.into_iter().cloned().collect();
+        let cache = KeyCache::new(client.clone());
+        Self { client, status, slots, targets, cache, bell, batches: JoinSet::new() }
     }
 
     /// Returns the path of each template, with the alarm to ring when the template changes.
@@ -145,13 +155,18 @@ impl Renderer {
 
     /// Keeps all files up to date until the sender of `stop` is dropped. No batch runs afterwards.
     pub(super) async fn follow(mut self, stop: oneshot::Receiver<()>) {
-        let mut watches = JoinSet::new();
+        let mut alarms: BTreeMap<Target, Vec<Alarm>> = BTreeMap::new();
         for slot in &self.slots {
-            for target in targets(&slot.entry) {
-                let alarm = slot.alarm.clone();
-                watches.spawn(watch(self.client.clone(), target, move || alarm.ring()));
+            for target in &slot.targets {
+                alarms.entry(target.clone()).or_default().push(slot.alarm.clone());
             }
         }
+        let mut watches = JoinSet::new();
+        for (target, alarms) in alarms {
+            let ring_all = move || alarms.iter().for_each(Alarm::ring);
+            watches.spawn(watch(self.client.clone(), target, ring_all));
+        }
+
         tokio::select! {
             _ = stop => {}
             () = self.repeat_rounds() => {}
@@ -191,6 +206,11 @@ impl Renderer {
     }
 
     async fn round(&mut self) {
+        // Otherwise each batch that has ended would get a round of its own.
+        while let Some(updates) = self.batches.try_join_next() {
+            self.finish(updates.expect("a batch does not panic"));
+        }
+
         let now = Instant::now();
         for slot in self.slots.iter_mut().filter(|slot| slot.file.is_some()) {
             if slot.alarm.has_rung.swap(false, Ordering::Relaxed) {
@@ -210,11 +230,10 @@ impl Renderer {
     }
 
     async fn read(&mut self, now: Instant) -> Result<Vec<Pending>, String> {
-        let all: Vec<_> = self.slots.iter().flat_map(|slot| targets(&slot.entry)).collect();
         let mut attempts = 0;
         loop {
             attempts += 1;
-            let position = Position::read(&self.client, &all).await?;
+            let position = Position::read(&self.client, &self.targets).await?;
             match self.read_at(position, now).await {
                 Err(error) if is_compacted(&error) && attempts < READS_MAX => {}
                 read => return read.map_err(|error| error.to_string()),
@@ -224,15 +243,19 @@ impl Renderer {
 
     /// Returns the files that are due, have changed or have failed.
     async fn read_at(&mut self, position: Position, now: Instant) -> Result<Vec<Pending>, Error> {
+        self.cache.move_to(position);
+        let needs_all_files = self.read_due_files(now).await?;
+        if needs_all_files {
+            self.cache.confirm_single_keys().await?;
+        }
+
         let mut pending = Vec::new();
         for (at, slot) in self.slots.iter_mut().enumerate() {
-            let inputs = match Inputs::read(&self.client, targets(&slot.entry), position).await {
-                // The round fails as a whole, because the file could be one half of a pair.
-                Err(error) if error.is_transient() || is_compacted(&error) => return Err(error),
-                Err(error) => Err(error.to_string()),
-                Ok(inputs) => inputs.within_limits().map(Arc::new),
-            };
+            if !needs_all_files && !slot.is_due(now) {
+                continue;
+            }
 
+            let inputs = self.cache.inputs(&slot.targets).await?.map(Arc::new);
             let has_changed = stamp(&inputs) != slot.attempted;
             match (has_changed, &slot.file) {
                 (true, Some(_)) => slot.due = now,
@@ -248,15 +271,32 @@ impl Renderer {
 
         // The revisions show which files have changed together, so a single file needs none.
         if pending.len() > 1 {
+            let mut past = Past::new(&self.client, position);
             for file in &mut pending {
                 let Ok(inputs) = &file.inputs else { continue };
                 let since = self.slots[file.slot].current_at;
                 if since != position {
-                    file.revisions = changes::revisions(&self.client, inputs, since).await?;
+                    file.revisions = past.revisions(inputs, since).await?;
                 }
             }
         }
         Ok(pending)
+    }
+
+    /// Reads the keys of the files that are due. Returns true if one of these files has changed or
+    /// failed, because only such a file can belong together with another.
+    async fn read_due_files(&mut self, now: Instant) -> Result<bool, Error> {
+        let due: Vec<&Slot> = self.slots.iter().filter(|slot| slot.is_due(now)).collect();
+        for target in due.iter().flat_map(|slot| &slot.targets) {
+            self.cache.doubt(target);
+        }
+
+        let mut concerns_others = false;
+        for slot in due {
+            let inputs = self.cache.inputs(&slot.targets).await?.map(Arc::new);
+            concerns_others |= slot.has_failed || stamp(&inputs) != slot.attempted;
+        }
+        Ok(concerns_others)
     }
 
     /// Starts the files that are due, unless they have to wait for another file.
@@ -349,6 +389,10 @@ impl Slot {
         }
     }
 
+    fn is_due(&self, now: Instant) -> bool {
+        self.file.is_some() && self.due <= now
+    }
+
     /// Returns when the file needs a round. `None` while a batch has the file.
     fn next_round(&self) -> Option<Instant> {
         self.file.as_ref()?;
@@ -380,8 +424,4 @@ fn share_command(one: &FileOptions, other: &FileOptions) -> bool {
 
 fn stamp(inputs: &Result<Arc<Inputs>, String>) -> Option<u64> {
     inputs.as_ref().ok().map(|inputs| inputs.stamp())
-}
-
-fn is_compacted(error: &Error) -> bool {
-    error.code() == Some(Code::Compacted)
 }

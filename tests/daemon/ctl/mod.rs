@@ -5,6 +5,7 @@ pub mod cli;
 pub mod cluster;
 pub mod files;
 pub mod files_together;
+mod files_work;
 pub mod habits;
 pub mod key_log;
 pub mod least_rights;
