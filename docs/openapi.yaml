@@ -3564,7 +3564,8 @@ components:
         type: "object"
       - description: "The caller is waiting in the queue."
         properties:
-          holders: {"description":"The current holders.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+          holder_count: {"description":"The number of all holders. Absent if `holders` has all of them.","format":"int64","type":"integer"}
+          holders: {"description":"The oldest of the current holders, at most 10.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
           lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease that the queue entry belongs to."}
           position: {"description":"Number of entries that must leave the queue before this one becomes the holder; at least 1.","format":"int64","type":"integer"}
           state: {"const":"waiting","type":"string"}
@@ -3608,7 +3609,8 @@ components:
         code: {"$ref":"#/components/schemas/Code","description":"The kind of the error, for programs."}
         compact_revision: {"description":"With code `compacted`: the oldest revision that can still be read.","format":"int64","type":"integer"}
         detail: {"description":"A description for people: what happened, why, and often what to do next.","type":"string"}
-        holders: {"description":"With code `lock_held`: the current holders of the lock. From `/v1/lead` also with other codes: the last leader of which the node knows.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
+        holder_count: {"description":"With code `lock_held`: the number of all holders. Absent if `holders` has all of them.","format":"int64","type":"integer"}
+        holders: {"description":"With code `lock_held`: the oldest of the current holders, at most 10. From `/v1/lead` also with other codes: the last leader of which the node knows.","items":{"$ref":"#/components/schemas/Place"},"type":"array"}
         mod_revision: {"description":"With code `precondition_failed`: the revision that last changed the key, or 0 if the key does not exist. Absent if the request was not about a key.","format":"int64","type":"integer"}
         revision: {"description":"With code `lagged`: the last revision that was sent. With `key_not_found`: the revision that was read. With `compacted`: the store's newest revision, if known.","format":"int64","type":"integer"}
         rule: {"description":"With code `forbidden`: an access rule that applies to the caller but does not allow the request. Absent if no rule applies.","type":"string"}
