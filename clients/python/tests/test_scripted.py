@@ -5,7 +5,9 @@ import json
 import queue
 import re
 import socket
+import sys
 import time
+import tracemalloc
 import unittest
 from unittest import mock
 
@@ -101,6 +103,26 @@ class Scripted(unittest.TestCase):
         )
         with mock.patch("quorumd._http._RECEIVE_BYTES", 1):
             self.assertEqual(next(client.mirror("")).values, {"a": b"1"})
+
+    def test_a_change_costs_a_mirror_only_the_copy_that_its_caller_owns(self) -> None:
+        keys = [{"key": str(number), "value": ""} for number in range(5000)]
+        changes = [
+            {"type": "changes", "revision": 6 + at, "events": [{"type": "delete", "key": str(at)}]}
+            for at in range(2)
+        ]
+        snapshot = {"type": "snapshot", "revision": 5, "epoch": 1, "keys": keys}
+        client = self.client(
+            stream(snapshot, {"type": "synced", "revision": 5, "epoch": 1}, *changes)
+        )
+        with client.mirror("") as mirror:
+            next(mirror).values.clear()
+            kept = next(mirror).values
+            tracemalloc.start()
+            self.addCleanup(tracemalloc.stop)
+            last = next(mirror).values
+            _, peak = tracemalloc.get_traced_memory()
+        self.assertEqual((len(kept), len(last)), (4999, 4998))
+        self.assertLess(peak, 1.9 * sys.getsizeof(last))
 
     def test_a_hold_lasts_as_long_as_was_confirmed_less_its_grace(self) -> None:
         lease = {"lease": "1f", "ttl_ms": 9000, "bind": "process", "revision": 1, "uid": 0}

@@ -295,6 +295,7 @@ class Mirroring(AsyncStream[Mirror]):
         return None
 
     def _take(self, message: WatchMessage) -> Mirror | None:
+        """Returns a state whose values the next change will modify. A resync leaves them alone."""
         match message:
             case Resync():
                 self._values, self._is_complete = {}, False
@@ -304,16 +305,18 @@ class Mirroring(AsyncStream[Mirror]):
                 was_complete, self._is_complete = self._is_complete, True
                 self._stale_at = NEVER
                 if not was_complete:
-                    return Mirror(revision=message.revision, values=dict(self._values))
+                    return Mirror(revision=message.revision, values=self._values)
             case Changes():
                 for event in message.events:
                     if event.kind == "put":
                         self._values[event.key] = event.value
                     else:
                         self._values.pop(event.key, None)
-                return Mirror(revision=message.revision, values=dict(self._values))
+                return Mirror(revision=message.revision, values=self._values)
         return None
 
 
 def _copy(state: Mirror) -> Mirror:
-    return replace(state, values=dict(state.values))
+    """Returns a state that the caller may keep and change."""
+    # Unlike `dict()`, this copies the table as a whole even after a deletion.
+    return replace(state, values=state.values.copy())
