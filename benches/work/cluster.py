@@ -83,7 +83,9 @@ def start(
     """Starts a new cluster below `parent`. Each daemon runs in its own directory."""
     with ExitStack() as cleanup:
         directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir=parent)))
-        _create_files(program, directory, learners)
+        # `quorumd dev` chooses the ports, issues the certificates and bootstraps the cluster.
+        with dev(program, directory, "--learners", str(learners)):
+            pass
 
         daemons = []
         for config in sorted(directory.glob("*/quorumd.yaml")):
@@ -113,18 +115,19 @@ def start(
         yield Cluster(with_role("leader")[0], with_role("follower"), with_role("learner"))
 
 
-def _create_files(program: Path, directory: Path, learners: int) -> None:
-    """Lets `quorumd dev` choose the ports, issue the certificates and bootstrap the cluster."""
-    command = [str(program), "dev", "--dir", str(directory)]
-    command += ["--voters", str(VOTERS), "--learners", str(learners)]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as dev:
+@contextmanager
+def dev(program: Path, directory: Path, *options: str) -> Iterator[None]:
+    """Runs `quorumd dev` during the block. `cluster.json` in `directory` describes its daemons."""
+    command = [str(program), "dev", "--dir", str(directory), "--voters", str(VOTERS), *options]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
 
         def has_started() -> bool:
-            if dev.poll() is not None:
-                raise Failure(f"`{program} dev` has ended with status {dev.returncode}")
+            if process.poll() is not None:
+                raise Failure(f"`{program} dev` has ended with status {process.returncode}")
             return (directory / "cluster.json").exists()
 
         try:
             wait_until("`quorumd dev` has started its cluster", has_started)
+            yield
         finally:
-            dev.terminate()
+            process.terminate()
