@@ -118,6 +118,8 @@ pub const ENDED_CHANGES_MAX: usize = 500;
 pub const VERSION_OVERHEAD_BYTES: usize = 512;
 /// Maximum number of waiters and holders in the queue of a lock or election.
 pub const QUEUE_LENGTH_MAX: usize = 10_000;
+/// Maximum number of holders that a waiter is told of. Thousands may wait behind thousands.
+pub const NAMED_HOLDERS_MAX: usize = 10;
 /// Further entries in each queue for supervisors and jobs. Each half has one for every member.
 pub const QUEUE_LENGTH_RESERVE: usize = 2 * MEMBERS_MAX;
 /// Maximum number of past holders that are remembered for each lock and election. Must be equal on

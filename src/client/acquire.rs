@@ -68,8 +68,10 @@ pub enum Turn {
     Waiting {
         /// How many callers must leave before this one acquires the lock.
         position: u64,
-        /// The current holders.
+        /// The oldest of the current holders, at most 10.
         holders: Vec<Place>,
+        /// The number of all holders.
+        holder_count: u64,
     },
 }
 
@@ -326,8 +328,9 @@ impl Acquiring {
         while let Some((_, lines)) = &mut self.place {
             match lines.next_different().await {
                 Ok(Some(line)) => match message(&line)? {
-                    PlaceMessage::Waiting { position, holders, .. } => {
-                        return Ok(Some(Turn::Waiting { position, holders }));
+                    PlaceMessage::Waiting { position, holders, holder_count, .. } => {
+                        let holder_count = holder_count.unwrap_or(holders.len() as u64);
+                        return Ok(Some(Turn::Waiting { position, holders, holder_count }));
                     }
                     PlaceMessage::Held { token, revision, .. }
                     | PlaceMessage::Leader { token, revision, .. }

@@ -45,7 +45,7 @@ pub(super) trait Task: Work {
         Ok(())
     }
 
-    fn report_waiting(&mut self, position: u64, holders: &[Place]);
+    fn report_waiting(&mut self, position: u64, holders: &[Place], holder_count: u64);
 
     fn report(&mut self, notice: Notice);
 
@@ -144,6 +144,7 @@ impl Runner<'_> {
             task,
             unmet: None,
             acquiring: None,
+            waiting_under: None,
             supervisor: None,
         };
 
@@ -218,6 +219,8 @@ struct Round<'a, 'r, T> {
     /// The requirement that was not met, and why.
     unmet: Option<(&'a Requirement, String)>,
     acquiring: Option<Acquiring>,
+    /// The lease of the queue entry, if the last wait has ended with [`Input::Waiting`].
+    waiting_under: Option<HexId>,
     hold: Option<Hold>,
     supervisor: Option<Supervisor>,
 }
@@ -346,31 +349,43 @@ impl<T: Task> Round<'_, '_, T> {
         Ok(lease)
     }
 
-    /// Waits until the lock is acquired, the queue changes, or this host must leave the queue.
+    /// Waits until the lock is acquired, a queue entry has its first position, or this host must
+    /// leave the queue.
     async fn await_turn(&mut self) -> Result<Input, Interruption> {
+        let waiting_under = self.waiting_under.take();
         let lease = self.prepare().await?;
-        let acquiring = self.acquiring.as_mut().expect("a lease was granted");
-        let next = next_turn(acquiring, self.runner.reporter);
-        let must_leave = self.candidate.must_leave(self.runner.client, lease);
-        let turn = async {
-            tokio::select! {
-                biased;
-                turn = next => turn.map(Some),
-                () = must_leave => Ok(None),
-            }
-        };
 
-        Ok(match self.runner.idle_until(turn, self.task).await?? {
-            Some(Turn::Held(hold)) => {
-                self.hold = Some(hold);
-                Input::Acquired
+        // This begins with a read of the whole queue, so it must not restart for each position.
+        let (candidate, client) = (self.candidate, self.runner.client);
+        let mut must_leave = pin!(candidate.must_leave(client, lease));
+        loop {
+            let acquiring = self.acquiring.as_mut().expect("a lease was granted");
+            let next = next_turn(acquiring, self.runner.reporter);
+            let turn = async {
+                tokio::select! {
+                    biased;
+                    turn = next => turn.map(Some),
+                    () = &mut must_leave => Ok(None),
+                }
+            };
+
+            match self.runner.idle_until(turn, self.task).await?? {
+                Some(Turn::Held(hold)) => {
+                    self.hold = Some(hold);
+                    return Ok(Input::Acquired);
+                }
+                Some(Turn::Waiting { position, holders, holder_count }) => {
+                    self.task.report_waiting(position, &holders, holder_count);
+                }
+                None => return Ok(Input::Declined),
             }
-            Some(Turn::Waiting { position, holders }) => {
-                self.task.report_waiting(position, &holders);
-                Input::Waiting
+
+            let current = self.prepare().await?;
+            if current != lease || waiting_under != Some(lease) {
+                self.waiting_under = Some(current);
+                return Ok(Input::Waiting);
             }
-            None => Input::Declined,
-        })
+        }
     }
 
     fn held_lease(&self) -> HexId {

@@ -182,6 +182,7 @@ fn streams_of_watches() {
         mod_revision: None,
         revision: None,
         holders: None,
+        holder_count: None,
         rule: None,
     };
     both_ways(
@@ -199,6 +200,7 @@ fn streams_of_locks_and_elections() {
             token: 9,
             lease: HexId(3),
             holders: vec![place(None)],
+            holder_count: None,
         },
         r#"{"state":"waiting","position":2,"token":9,"lease":"3","holders":[{"token":7,
           "lease":"2","node":"n1","pid":12,"uid":0,"info":"x"}]}"#,

@@ -104,8 +104,11 @@ pub struct Problem {
     /// request. Absent if no rule applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rule: Option<String>,
-    /// With code `lock_held`: the current holders of the lock. From `/v1/lead` also with other
-    /// codes: the last leader of which the node knows.
+    /// With code `lock_held`: the oldest of the current holders, at most 10. From `/v1/lead` also
+    /// with other codes: the last leader of which the node knows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holders: Option<Vec<Place>>,
+    /// With code `lock_held`: the number of all holders. Absent if `holders` has all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder_count: Option<u64>,
 }

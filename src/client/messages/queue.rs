@@ -498,9 +498,12 @@ pub enum PlaceMessage {
         /// The id of the lease that the queue entry belongs to.
         #[serde(default)]
         lease: HexId,
-        /// The current holders.
+        /// The oldest of the current holders, at most 10.
         #[serde(default)]
         holders: Vec<Place>,
+        /// The number of all holders. Absent if `holders` has all of them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        holder_count: Option<u64>,
     },
     /// A state that this program does not know.
     #[serde(other)]

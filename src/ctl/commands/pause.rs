@@ -10,6 +10,7 @@ use quorumd_client::{Client, Code, Place, ReadOptions, ServiceId, ServiceKind};
 use quorumd_supervisor::Queue;
 use quorumd_supervisor::candidate::pause::pause_key;
 use quorumd_supervisor::candidate::queue::entry_line;
+use quorumd_supervisor::candidate::queue_watch::Interest;
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::{escaped, print_note};
@@ -131,7 +132,9 @@ pub(super) async fn note_pause(session: &Session, queue: &[u8]) {
 async fn until_stopped(client: &Client, queues: &[Queue], name: &[u8]) {
     let stopped = || async {
         for queue in queues {
-            queue.until(client, |places| places.holders.is_empty().then_some(())).await;
+            queue
+                .until(client, Interest::Holders, |places| places.holders.is_empty().then_some(()))
+                .await;
         }
     };
     if timeout(QUIET_FOR, stopped()).await.is_ok() {

@@ -343,7 +343,7 @@ impl Task for AddressTask<'_> {
         pending().await
     }
 
-    fn report_waiting(&mut self, _: u64, holders: &[Place]) {
+    fn report_waiting(&mut self, _: u64, holders: &[Place], _: u64) {
         let host = holders.first().and_then(|it| it.node.as_deref()).unwrap_or("another host");
         self.set_status(format!("waiting; {} is on {host}", self.label));
     }

@@ -11,7 +11,7 @@ use quorumd_client::messages::{HealthNote, Remark};
 use quorumd_client::{Client, Error, ServiceId, StatusAnswer};
 use tokio::time::sleep;
 
-use super::queue::watch_drains_until;
+use super::key_watch::watch_drains_until;
 use super::requirement::Requirement;
 
 /// How often a holder reads the status while its host is behind.

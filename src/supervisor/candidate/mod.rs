@@ -4,8 +4,10 @@
 //! `--restart` or one of the options here. Any other command under a lock is a job that runs once.
 
 pub(crate) mod behind;
+pub(crate) mod key_watch;
 pub mod pause;
 pub mod queue;
+pub mod queue_watch;
 pub mod request;
 pub mod requirement;
 
@@ -18,6 +20,7 @@ use quorumd_client::{Acquiring, Client, Error, HexId, ReadOptions, ServiceId, Se
 use tokio::sync::mpsc;
 
 use self::queue::Queue;
+use self::queue_watch::Interest;
 use self::request::HoldRequest;
 use self::requirement::{Requirement, address_holders, move_key, read_order};
 use super::policy::{
@@ -114,9 +117,12 @@ impl Candidate {
             return pending().await;
         }
         let changes = self.requirements.iter().map(|requirement| requirement.changed(client, None));
+        let outranked = self
+            .queue
+            .until(client, Interest::Arrivals, |places| better_behind(places, lease).map(|_| ()));
         tokio::select! {
             _ = first_of(changes) => {}
-            () = self.queue.until(client, |places| better_behind(places, lease).map(|_| ())) => {}
+            () = outranked => {}
         }
     }
 
@@ -132,8 +138,9 @@ impl Candidate {
         }
 
         let preempted = async {
-            let rival =
-                self.queue.until(client, |places| Some(preempting(places, lease)?.node.clone()));
+            let rival = self.queue.until(client, Interest::All, |places| {
+                Some(preempting(places, lease)?.node.clone())
+            });
             // The receiver lives as long as this future.
             let _ = sender.send(Observation::Preempted(rival.await)).await;
         };

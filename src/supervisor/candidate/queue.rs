@@ -2,24 +2,18 @@
 //! state.
 
 use std::fmt::{self, Write as _};
-use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use quorumd_base::{AgentName, DRAINED_KEY};
-use quorumd_client::{
-    Client, Code, Error, Mode, Place, Target, WatchMessage, WatchOptions, WatchStep,
-};
+use quorumd_base::AgentName;
+use quorumd_client::{Client, Error, Mode, Place, Target};
 use quorumd_support::terminal::escaped;
-use tokio::time::sleep;
 
+use super::queue_watch::{Interest, QueueWatch};
 use crate::policy::QueueEntries;
 
 /// The bytes of a name that are escaped in the keys of queue entries.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'~').remove(b'-');
-/// Pauses before a retry: if the daemon is unavailable, and if it has refused the request.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 
 /// The name of a lock or an election.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,17 +36,20 @@ impl Queue {
     }
 
     pub async fn places(&self, client: &Client) -> Result<QueueEntries, Error> {
+        Ok(self.read(client).await?.0)
+    }
+
+    /// Returns the queue entries, and the revision that they reflect.
+    pub(super) async fn read(&self, client: &Client) -> Result<(QueueEntries, u64), Error> {
         Ok(match self {
             Self::Election(name) => {
                 let view = client.election(name).await?;
-                QueueEntries {
-                    holders: view.leader.into_iter().collect(),
-                    waiters: view.candidates,
-                }
+                let holders = view.leader.into_iter().collect();
+                (QueueEntries { holders, waiters: view.candidates }, view.revision)
             }
             Self::Lock(name) => {
                 let view = client.lock_view(name).await?;
-                QueueEntries { holders: view.holders, waiters: view.waiters }
+                (QueueEntries { holders: view.holders, waiters: view.waiters }, view.revision)
             }
         })
     }
@@ -63,62 +60,36 @@ impl Queue {
         Target::Prefix(format!("{kind}/{}/", percent_encode(self.name(), ESCAPED)).into())
     }
 
-    /// Waits until `find` finds something among the queue entries.
-    pub async fn until<T>(&self, client: &Client, find: impl Fn(&QueueEntries) -> Option<T>) -> T {
-        watch_until(client, self.keys(), async || Ok(find(&self.places(client).await?))).await
-    }
-}
-
-/// Calls `check` now and after each change of `keys`, until it finds something. Outlasts all
-/// errors.
-pub(crate) async fn watch_until<T>(
-    client: &Client,
-    keys: Target,
-    check: impl AsyncFn() -> Result<Option<T>, Error>,
-) -> T {
-    loop {
-        let mut watch = client.watch(keys.clone(), WatchOptions::default());
-        let error = loop {
-            match watch.step().await {
-                Ok(WatchStep::Message(WatchMessage::Progress { .. })) => {}
-                Ok(WatchStep::Message(_)) => match check().await {
-                    Ok(Some(found)) => return found,
-                    Ok(None) => {}
-                    Err(error) => break error,
-                },
-                Ok(WatchStep::Interrupted(error)) | Err(error) => break error,
+    /// Waits until `find` finds something among the queue entries, which only a change of
+    /// `interest` can bring about. Outlasts all errors.
+    pub async fn until<T>(
+        &self,
+        client: &Client,
+        interest: Interest,
+        find: impl Fn(&QueueEntries) -> Option<T>,
+    ) -> T {
+        let mut watch = QueueWatch::new(client, self, interest);
+        loop {
+            match watch.next().await.map(|entries| find(&entries)) {
+                Ok(Some(found)) => return found,
+                Ok(None) => {}
+                Err(error) => watch.retry_after(&error),
             }
-        };
-
-        // A caller that may not watch the keys falls back to slow polling.
-        let is_refused = error.code() == Some(Code::Forbidden);
-        if is_refused && let Ok(Some(found)) = check().await {
-            return found;
         }
-        sleep(if is_refused { REFUSED_PAUSE } else { RETRY_PAUSE }).await;
     }
-}
-
-/// Like [`watch_until`], for the list of drained hosts. An agent is never drained and may not read
-/// the list, so this waits until a member serves the socket.
-pub(crate) async fn watch_drains_until<T>(
-    client: &Client,
-    check: impl AsyncFn() -> Result<Option<T>, Error>,
-) -> T {
-    while client.is_behind_agent() {
-        sleep(REFUSED_PAUSE).await;
-    }
-    watch_until(client, Target::Key(DRAINED_KEY.into()), check).await
 }
 
 /// Formats the position of a waiter on one line. Omits the value of a leader if it is empty.
-pub(crate) fn waiting_line(position: u64, holders: &[Place]) -> String {
+pub(crate) fn waiting_line(position: u64, holders: &[Place], holder_count: u64) -> String {
     let line = |place: &Place| {
         let mut place = place.clone();
         place.value.take_if(|value| value.is_empty());
         entry_line(&place)
     };
-    let holders: Vec<String> = holders.iter().map(line).collect();
+    let mut holders: Vec<String> = holders.iter().map(line).collect();
+    if !holders.is_empty() && holder_count > holders.len() as u64 {
+        holders.push(format!("{holder_count} holders in all"));
+    }
     let behind = if holders.is_empty() { "" } else { ", behind " };
     format!("waiting, position {position}{behind}{}", holders.join("; "))
 }
@@ -163,8 +134,9 @@ mod tests {
         let place = r#"{"value":"","token":3,"lease":"2","node":"n1","pid":4,"uid":0}"#;
         let holders: [Place; 1] = [serde_json::from_str(place).unwrap()];
         assert_eq!(
-            waiting_line(1, &holders),
+            waiting_line(1, &holders, 1),
             "waiting, position 1, behind token 3 on n1 pid 4 uid 0 lease 2"
         );
+        assert!(waiting_line(1, &holders, 30).ends_with("lease 2; 30 holders in all"));
     }
 }

@@ -11,10 +11,12 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::behind;
+use super::key_watch::{RETRY_PAUSE, watch_drains_until, watch_until};
 use super::pause::{Paused, pause_key};
-use super::queue::{Queue, RETRY_PAUSE, watch_drains_until, watch_until};
+use super::queue::Queue;
+use super::queue_watch::{Interest, QueueWatch};
 use crate::address::{Interface, LinkChanges, interface_with};
-use crate::policy::{Obstacle, ObstacleKind, Placement};
+use crate::policy::{Obstacle, ObstacleKind, Placement, QueueEntries};
 
 /// One condition. While the daemon is unavailable, the result does not change, and the lease
 /// decides.
@@ -74,6 +76,18 @@ pub(super) async fn address_holders(
     }
 }
 
+/// Returns why [`Requirement::HeldHere`] is not met, given the result of a read of its queue.
+async fn why_not_held_here(
+    client: &Client,
+    queue: &Queue,
+    entries: Result<QueueEntries, Error>,
+) -> Result<Option<String>, Error> {
+    let holders = entries?.holders;
+    let node = Some(client.status().await?.node);
+    let is_here = holders.iter().any(|it| it.node == node);
+    Ok((!is_here).then(|| format!("this host does not hold \"{}\"", escaped(queue.name()))))
+}
+
 impl Requirement {
     /// Describes for the policy that this requirement is not met.
     pub(crate) fn obstacle(&self, reason: &str) -> Obstacle {
@@ -117,9 +131,7 @@ impl Requirement {
             Self::Current => behind::reason(client).await.unwrap_or_default(),
             Self::Healthy(verdict) => verdict.borrow().clone(),
             Self::HeldHere(queue) => {
-                let node = Some(client.status().await?.node);
-                let is_here = queue.places(client).await?.holders.iter().any(|it| it.node == node);
-                (!is_here).then(|| format!("this host does not hold \"{}\"", escaped(queue.name())))
+                why_not_held_here(client, queue, queue.places(client).await).await?
             }
             Self::KeyIs { key, value } => {
                 let own = match value {
@@ -153,14 +165,15 @@ impl Requirement {
 
     /// Waits until the result of [`unmet`](Self::unmet) differs from `known`, and returns it.
     pub(crate) async fn changed(&self, client: &Client, known: Option<&str>) -> Option<String> {
-        let check = async || {
-            let unmet = match self.unmet(client).await {
+        let news = |unmet: Result<Option<String>, Error>| -> Result<_, Error> {
+            let unmet = match unmet {
                 // A host that may no longer read what it follows would never see it move.
                 Err(error) if error.code() == Some(Code::Forbidden) => Some(error.to_string()),
                 unmet => unmet?,
             };
             Ok(Some(unmet).filter(|it| it.as_deref() != known))
         };
+        let check = async || news(self.unmet(client).await);
 
         let keys = match self {
             // Once it was free, the address is this service's own.
@@ -183,7 +196,17 @@ impl Requirement {
                 let changed = verdict.wait_for(|unmet| unmet.as_deref() != known).await;
                 return changed.expect("the check runs as long as its service").clone();
             }
-            Self::HeldHere(queue) => queue.keys(),
+            Self::HeldHere(queue) => {
+                let mut watch = QueueWatch::new(client, queue, Interest::Holders);
+                loop {
+                    let entries = watch.next().await;
+                    match news(why_not_held_here(client, queue, entries).await) {
+                        Ok(Some(unmet)) => return unmet,
+                        Ok(None) => {}
+                        Err(error) => watch.retry_after(&error),
+                    }
+                }
+            }
             Self::NotDrained => return watch_drains_until(client, check).await,
             Self::NotMovedAway(id) => Target::Key(move_key(id)),
             Self::KeyIs { key, .. } => Target::Key(key.clone()),

@@ -157,8 +157,8 @@ impl Task for CommandTask<'_> {
         self.guarded.prepare(self.command, socket, lease).map_err(cannot_start)
     }
 
-    fn report_waiting(&mut self, position: u64, holders: &[Place]) {
-        let line = waiting_line(position, holders);
+    fn report_waiting(&mut self, position: u64, holders: &[Place], holder_count: u64) {
+        let line = waiting_line(position, holders, holder_count);
         self.reporter.print_note(&format!("\"{}\": {line}", escaped(self.name)));
     }
 

@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 
 use self::marker::{LeftWork, Marker, MarkerFile};
 use self::parts::Parts;
-use super::candidate::queue::watch_until;
+use super::candidate::key_watch::watch_until;
 use super::exit::{Failure, SUCCESS};
 use super::fence::record::boot_id;
 use super::fence::requests::until_disarmed;

@@ -331,7 +331,7 @@ impl Task for UnitTask<'_> {
         }
     }
 
-    fn report_waiting(&mut self, _: u64, holders: &[Place]) {
+    fn report_waiting(&mut self, _: u64, holders: &[Place], _: u64) {
         let hosts: Vec<_> = holders.iter().filter_map(|place| place.node.as_deref()).collect();
         let status = if hosts.is_empty() {
             "waiting".to_owned()

@@ -92,7 +92,7 @@ class LeaseNotFound(Problem):
 
 
 class LockHeld(Problem):
-    """The lock or election was not free within `wait`. `problem.holders` are those who hold it."""
+    """The lock or election was not free within `wait`. `problem.holders` has up to 10 holders."""
 
 
 class LockNotHeld(Problem):

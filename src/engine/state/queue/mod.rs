@@ -604,6 +604,23 @@ impl StateMachine {
         self.queues.get(name).map(|queue| self.entries(&queue.holders())).unwrap_or_default()
     }
 
+    /// Returns the oldest holders of a lock or an election, at most `limit`.
+    pub fn first_holders(&self, name: &QueueName, limit: usize) -> Vec<QueueEntry> {
+        let Some(queue) = self.queues.get(name) else { return Vec::new() };
+        self.entries(&Vec::from_iter(queue.entries.iter().take(queue.holder_count().min(limit))))
+    }
+
+    /// Returns the number of holders of a lock or an election.
+    pub fn holder_count(&self, name: &QueueName) -> usize {
+        self.queues.get(name).map_or(0, |queue| queue.holder_count().min(queue.len()))
+    }
+
+    /// Returns the number of queue entries that were neither granted nor released.
+    pub fn waiter_count(&self, name: &QueueName) -> usize {
+        let unreleased = self.queues.get(name).map_or(0, |queue| queue.len() - queue.released);
+        unreleased - self.holder_count(name)
+    }
+
     /// Returns the names of all queues of a kind that have entries, in byte order.
     pub fn queues(&self, kind: QueueKind) -> impl Iterator<Item = QueueName> {
         self.queues_from(QueueName { kind, name: Bytes::new() })

@@ -243,7 +243,7 @@ impl Context {
                     quorumd_engine::state::Refusal::LockHeld { holders } => {
                         let view = self.node.view();
                         let place = |entry| entry_view(&view, &status, QueueKind::Lock, entry);
-                        holders.iter().map(place).collect()
+                        holders.iter().take(limits::NAMED_HOLDERS_MAX).map(place).collect()
                     }
                     _ => Vec::new(),
                 };

@@ -1,7 +1,7 @@
 //! Turns keys, queue entries and members into the JSON that several resources show.
 
 use bytes::Bytes;
-use quorumd_base::{LeaseId, NodeId, Revision};
+use quorumd_base::{LeaseId, NodeId, Revision, limits};
 use quorumd_client::messages::{
     EndReason as EndReasonView, HexId, Incarnation, MemberRole, MemberView, Mode as ModeView,
     PastHolder, Place, Record as RecordView, Revoker, RoleAfterChange, Timed,
@@ -15,7 +15,7 @@ use quorumd_engine::state::{
 use super::marks::mark_of;
 use crate::node::NodeStatus;
 use crate::sidecar::http::params::Params;
-use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::problem::{ApiError, NamedHolders};
 
 /// Returns a record as the API shows it.
 pub fn record_view(record: &Record) -> RecordView {
@@ -60,6 +60,13 @@ pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &Que
     place
 }
 
+/// Returns what a waiter is told about the holders of a lock or an election.
+pub fn named_holders(view: &View, status: &NodeStatus, queue: &QueueName) -> NamedHolders {
+    let entries = view.machine.first_holders(queue, limits::NAMED_HOLDERS_MAX);
+    let first = entries.iter().map(|entry| entry_view(view, status, queue.kind, entry)).collect();
+    NamedHolders { first, count: view.machine.holder_count(queue) }
+}
+
 /// Returns when a lease's lock ends, or `None` if it is not a timed lock.
 pub fn timed_view(lease: &Lease) -> Option<Timed> {
     let end = lease.timed_end().map(|end| Timed::new(end.ends_at.0, end.expires_at.0));
@@ -76,7 +83,7 @@ pub fn full_entry(view: &View, mut entry: Place) -> Place {
 }
 
 /// Whether a response says when queue entries have joined. That takes a lookup for each waiter,
-/// and supervisors read their queue after every change.
+/// and supervisors read their queue often.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JoinTimes {
     Omitted,

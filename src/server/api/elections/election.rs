@@ -198,7 +198,7 @@ fn stream(
         queue,
         watcher,
         framing,
-        places: BTreeMap::new(),
+        entries: Entries::default(),
         last_leader: None,
         revision: store_version.revision,
     };
@@ -226,13 +226,35 @@ fn watch_places(context: &Context, queue: &QueueName) -> Result<Watcher, ApiErro
     Ok(context.node.watch(request)?)
 }
 
+/// The records of all queue entries of an election.
+#[derive(Default)]
+struct Entries {
+    by_token: BTreeMap<Revision, Record>,
+    /// The event of a deletion has only the key.
+    tokens: BTreeMap<Bytes, Revision>,
+}
+
+impl Entries {
+    fn insert(&mut self, record: Record) {
+        // A waiter's token can change.
+        self.remove(&record.key);
+        self.tokens.insert(record.key.clone(), record.create_revision);
+        self.by_token.insert(record.create_revision, record);
+    }
+
+    fn remove(&mut self, key: &Bytes) {
+        if let Some(token) = self.tokens.remove(key) {
+            self.by_token.remove(&token);
+        }
+    }
+}
+
 struct LeaderStream {
     context: Arc<Context>,
     queue: QueueName,
     watcher: Watcher,
     framing: Framing,
-    /// The records of all queue entries, by key.
-    places: BTreeMap<Bytes, Record>,
+    entries: Entries,
     /// The leader in the last message: its token, and the revision of its value. The outer `None`
     /// means that no message was sent yet.
     last_leader: Option<Option<(Token, Revision)>>,
@@ -287,29 +309,28 @@ impl LeaderStream {
                 for event in selection.events(&events) {
                     let record = &event.record;
                     match event.kind {
-                        EventKind::Delete => drop(self.places.remove(&record.key)),
-                        EventKind::Put => {
-                            drop(self.places.insert(record.key.clone(), record.clone()));
-                        }
+                        EventKind::Delete => self.entries.remove(&record.key),
+                        EventKind::Put => self.entries.insert(record.clone()),
                     }
                 }
                 Ok(self.leader(events.revision))
             }
             // A backup was restored, which changes no queue entry.
             Delivery::Ended(WatchEnd::Compacted { .. }) => {
-                self.places.clear();
+                self.entries = Entries::default();
                 self.watcher = watch_places(&self.context, &self.queue)?;
                 Ok(None)
             }
             Delivery::Ended(WatchEnd::Lagged { last_sent }) => Err(ApiError::lagged(last_sent)),
             Delivery::Idle => Ok(None),
             Delivery::Resync { .. } => {
-                self.places.clear();
+                self.entries = Entries::default();
                 Ok(None)
             }
             Delivery::Snapshot { records, .. } => {
-                let records = records.into_iter().map(|record| (record.key.clone(), record));
-                self.places.extend(records);
+                for record in records {
+                    self.entries.insert(record);
+                }
                 Ok(None)
             }
             Delivery::Synced { revision } => Ok(self.leader(revision)),
@@ -326,7 +347,7 @@ impl LeaderStream {
     /// Returns a message if the leader or its value has changed since the last message.
     fn leader(&mut self, revision: Revision) -> Option<ElectionMessage> {
         self.revision = revision;
-        let first = self.places.values().min_by_key(|record| record.create_revision);
+        let first = self.entries.by_token.values().next();
         let record = first.filter(|it| self.leads(Token(it.create_revision.get()), revision));
         let now = record.map(|record| (Token(record.create_revision.get()), record.mod_revision));
         if self.last_leader == Some(now) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorumd_base::Token;
-use quorumd_engine::state::QueueName;
+use quorumd_engine::state::{Lease, QueueName};
 use tokio::time::sleep;
 
 use crate::node::{Node, Topic};
@@ -23,14 +23,24 @@ pub(super) async fn until_turn(node: &Node, queue: &QueueName, token: Token) {
 /// died with the leader's, and its member renews the lease of a waiter behind an agent.
 pub(crate) async fn until_turn_is_missed(node: &Node, queue: &QueueName, token: Token) {
     let nobody_leads = || node.view().machine.may_skip_waiters(queue, token);
-    let mut changes = node.follow(Topic::Queue(queue.clone()));
+    let mut leader = node.follow(Topic::Leader(queue.clone()));
     loop {
+        // While somebody leads, the other candidates make no difference.
+        let mut others =
+            is_first_silent(node, queue).then(|| node.follow(Topic::Queue(queue.clone())));
         if nobody_leads() {
             sleep(TIME_FOR_TURN).await;
             if nobody_leads() {
                 return;
             }
         }
-        changes.changed().await;
+        others.as_mut().unwrap_or(&mut leader).changed().await;
     }
+}
+
+/// Returns true if the first candidate has not been granted a step yet.
+fn is_first_silent(node: &Node, queue: &QueueName) -> bool {
+    let view = node.view();
+    let first = view.machine.first_holders(queue, 1).pop();
+    first.and_then(|it| view.machine.lease(it.lease)).is_some_and(Lease::awaits_first_step)
 }

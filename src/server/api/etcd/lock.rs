@@ -184,7 +184,7 @@ pub(super) async fn observe(
     let permit = call.permit(vec![read_queue(&queue)])?;
     let _slot = call.context.stream_slot(call.client.caller.uid)?;
 
-    let mut changes = call.context.node.follow(Topic::Queue(queue.clone()));
+    let mut changes = call.context.node.follow(Topic::Leader(queue.clone()));
     let must_end = call.context.must_end(&permit);
     let outdated = call.outdated();
     tokio::pin!(must_end, outdated);

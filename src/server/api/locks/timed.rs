@@ -12,7 +12,7 @@ use quorumd_engine::state::{
 use tokio::sync::oneshot;
 
 use crate::api::context::Context;
-use crate::api::context::views::entry_view;
+use crate::api::context::views::named_holders;
 use crate::api::rights::permit::{AccessPermit, Requester};
 use crate::node::{Clock, Topic};
 use crate::sidecar::http::problem::ApiError;
@@ -219,10 +219,6 @@ impl Attempt {
 
     fn refusal(&self) -> ApiError {
         let status = self.context.node.status();
-        let view = self.context.node.view();
-        let holders = view.machine.holders(&self.queue);
-        ApiError::lock_held(
-            holders.iter().map(|it| entry_view(&view, &status, QueueKind::Lock, it)).collect(),
-        )
+        ApiError::lock_held(named_holders(&self.context.node.view(), &status, &self.queue))
     }
 }

@@ -15,7 +15,7 @@ use crate::sidecar::http::problem::ApiError;
 /// The changes that a waiting request looks at.
 pub struct Changes {
     lease: Subscription,
-    /// The changes of a queue, and of the status, which says whether they still arrive here.
+    /// The changes of a queue entry, and of the status, which says whether they still arrive here.
     queue: Option<(Subscription, Subscription)>,
     must_end: Pin<Box<dyn Future<Output = Ending> + Send>>,
 }
@@ -42,7 +42,7 @@ impl Changes {
         Self { lease, queue: None, must_end: Box::pin(must_end) }
     }
 
-    /// Also follows a queue, or the turn of an entry in it.
+    /// Also follows this topic of a queue, in place of an earlier one.
     pub fn and_queue(mut self, context: &Context, topic: Topic) -> Self {
         self.queue = Some((context.node.follow(topic), context.node.follow(Topic::Status)));
         self

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::{LeaseId, Revision, Span, Token, limits};
 use quorumd_client::messages::{
-    BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId, Place,
+    BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId,
 };
 use quorumd_engine::replica::{
     Loss, Promise, PromiseState, Reporting, RequestEnd, RequestError, Standing, Waiter,
@@ -33,7 +33,7 @@ use super::changes::Changes;
 use super::new_lease::{bind, follow_process, new_lease, target};
 use super::validity::valid_for;
 use crate::api::context::Context;
-use crate::api::context::views::entry_view;
+use crate::api::context::views::named_holders;
 use crate::api::rights::permit::{AccessPermit, Requester};
 use crate::api::rights::split::check_not_split;
 use crate::api::tables::bound::ReleaseGuard;
@@ -42,7 +42,7 @@ use crate::node::{Clock, Consistency, Topic};
 use crate::sidecar::http::connection::Activity;
 use crate::sidecar::http::memory::Account;
 use crate::sidecar::http::params;
-use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
+use crate::sidecar::http::problem::{ApiError, ApiResult, NamedHolders, idempotency_conflict};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json, stamp};
 use crate::sidecar::http::stream::{Body, Framing};
@@ -440,8 +440,7 @@ impl Waiting {
 
             // Most requests are granted immediately. The others subscribe, and then look again.
             let Some(changes) = &mut changes else {
-                let turn = Topic::Turn(self.waiter.queue.clone(), self.waiter.token);
-                changes = Some(self.subscribe(turn));
+                changes = Some(self.subscribe_to_turn());
                 continue;
             };
             let latest = Instant::now() + seen.wait_left.as_duration();
@@ -503,10 +502,10 @@ impl Waiting {
         }
     }
 
-    /// Subscribes to `topic`, to the lease, and to everything that ends the request early.
-    pub(super) fn subscribe(&self, topic: Topic) -> Changes {
+    /// Subscribes to the entry's turn, to the lease, and to everything that ends the request early.
+    pub(super) fn subscribe_to_turn(&self) -> Changes {
         Changes::of_lease(&self.context, self.waiter.lease, &self.permit)
-            .and_queue(&self.context, topic)
+            .and_queue(&self.context, Topic::Turn(self.waiter.queue.clone(), self.waiter.token))
             .and_process(self.process.clone())
     }
 
@@ -591,20 +590,14 @@ impl Waiting {
         }
     }
 
-    pub(super) fn holders(&self) -> Vec<Place> {
+    pub(super) fn holders(&self) -> NamedHolders {
         let status = self.context.node.status();
-        let view = self.context.node.view();
-        let entries = view.machine.holders(&self.waiter.queue);
-        entries
-            .iter()
-            .map(|entry| entry_view(&view, &status, self.waiter.queue.kind, entry))
-            .collect()
+        named_holders(&self.context.node.view(), &status, &self.waiter.queue)
     }
 
     /// Returns how many participants wait at the barrier.
     fn participant_count(&self) -> u64 {
-        let view = self.context.node.view();
-        view.machine.queue(&self.waiter.queue).map_or(0, |queue| queue.waiters.len() as u64)
+        self.context.node.view().machine.waiter_count(&self.waiter.queue) as u64
     }
 }
 

@@ -5,23 +5,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorumd_base::Revision;
-use quorumd_client::messages::{BarrierMessage, HexId, LeaseState, Place, PlaceMessage};
+use quorumd_client::messages::{BarrierMessage, HexId, LeaseState, PlaceMessage};
 use quorumd_engine::replica::{LOST_MESSAGE_MARGIN, Loss, RequestEnd, Standing};
 use quorumd_engine::state::QueueKind;
 use tokio::time::{Duration, Instant};
 
 use super::changes::{Changes, Ending};
+use super::progress::Progress;
 use super::validity::{ENDED, LeaseReport, UNCONFIRMED, report_due, wait_for_deadline};
 use super::waiter::{Observed, RELEASED, Waiting};
 use crate::api::tables::bound::ReleaseGuard;
 use crate::node::Topic;
 use crate::sidecar::http::connection::Activity;
-use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::http::problem::{ApiError, NamedHolders};
 use crate::sidecar::http::stream::{Framing, MessageSender};
 
-/// Shortest time between two `waiting` messages to one caller. The holders of a busy lock change
-/// more often than a person or a program can use.
-const WAITING_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest time between two `waiting` messages. Common HTTP clients cut a connection after five
 /// seconds of silence.
 const WAITING_SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -35,13 +33,19 @@ impl Waiting {
         connection: &Arc<Activity>,
         guard: &mut ReleaseGuard,
     ) {
-        // A waiter reports its position, so it follows the whole queue and not only its own turn.
-        let mut changes = self.subscribe(Topic::Queue(self.waiter.queue.clone()));
+        let mut changes = self.subscribe_to_turn();
         let mut seen = match self.stream_wait(sender, framing, &mut changes, guard).await {
             Ok(seen) => seen,
             // For example, the daemon stops. The guard then removes the queue entry.
             Err(failure) => return sender.send(error(failure, framing)).await,
         };
+
+        // Other entries do not concern a holder. Its own may have ended before this subscription.
+        if let Standing::Held(_) = seen.standing {
+            let entry = Topic::Entry(self.waiter.queue.clone(), self.waiter.token);
+            changes = changes.and_queue(&self.context, entry);
+            seen = self.observe();
+        }
 
         if let Standing::Held(_) | Standing::Ready(_) = seen.standing {
             self.context.metrics.held(self.waiter.queue.kind, self.requested_at.elapsed());
@@ -89,6 +93,8 @@ impl Waiting {
         changes: &mut Changes,
         guard: &mut ReleaseGuard,
     ) -> Result<Observed, ApiError> {
+        let mut progress = Progress::new(&self.context.node, &self.waiter.queue);
+        let mut may_have_moved = false;
         let mut sent_at = None;
         let mut sent_position = None;
         loop {
@@ -99,6 +105,8 @@ impl Waiting {
                 Standing::Waiting(ahead) => ahead,
                 Standing::NeedsNewToken => {
                     self.requeue(guard).await?;
+                    *changes = self.subscribe_to_turn();
+                    may_have_moved = true;
                     continue;
                 }
                 Standing::TimedOut => {
@@ -108,25 +116,34 @@ impl Waiting {
                 _ => return Ok(seen),
             };
 
-            let (due, next_check) = waiting_due(sent_at, &seen, now);
-            if due != Due::NotYet {
+            let (is_due, next_check) = waiting_due(sent_at, &seen, now);
+            if is_due || may_have_moved {
                 let holders = self.holders();
-                let holder_tokens = Vec::from_iter(holders.iter().map(|holder| holder.token));
-                let position = Some((ahead, holder_tokens));
-                if due == Due::Now || position != sent_position {
+                let tokens = Vec::from_iter(holders.first.iter().map(|holder| holder.token));
+                let position = Some((ahead, holders.count, tokens));
+                if is_due || position != sent_position {
                     // A waiter must not miss its turn because its message waits for memory.
+                    let unnamed = NamedHolders { first: Vec::new(), count: holders.count };
                     let full =
                         self.account.try_fit_message(self.waiting_message(ahead, holders, framing));
                     let message =
-                        full.unwrap_or_else(|| self.waiting_message(ahead, Vec::new(), framing));
+                        full.unwrap_or_else(|| self.waiting_message(ahead, unnamed, framing));
                     sender.send(message).await;
                     sent_at = Some(now);
                     sent_position = position;
+                    progress.pause();
                 }
             }
 
             self.check_not_behind()?;
-            changes.next(next_check).await.map_err(|ending| ending.failure)?;
+            may_have_moved = tokio::select! {
+                biased;
+                next = changes.next(next_check) => {
+                    next.map_err(|ending| ending.failure)?;
+                    false
+                }
+                () = progress.changed() => true,
+            };
         }
     }
 
@@ -143,11 +160,17 @@ impl Waiting {
         }
     }
 
-    fn waiting_message(&self, ahead: u64, holders: Vec<Place>, framing: Framing) -> Bytes {
+    fn waiting_message(&self, ahead: u64, holders: NamedHolders, framing: Framing) -> Bytes {
         let token = self.waiter.token.get();
         let lease = HexId(self.waiter.lease.get());
         if self.waiter.queue.kind != QueueKind::Barrier {
-            let message = PlaceMessage::Waiting { position: ahead, token, lease, holders };
+            let message = PlaceMessage::Waiting {
+                position: ahead,
+                token,
+                lease,
+                holder_count: holders.count_if_cut(),
+                holders: holders.first,
+            };
             return framing.encode(None, &message);
         }
 
@@ -186,28 +209,19 @@ fn error(failure: ApiError, framing: Framing) -> Bytes {
     framing.encode(None, &PlaceMessage::Error(failure.with_applied().into_problem()))
 }
 
-/// Whether to send a `waiting` message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
-    NotYet,
-    /// Only if the position or the holders have changed.
-    IfChanged,
-    Now,
-}
-
-/// Decides about a `waiting` message, and returns when to decide again at the latest.
-fn waiting_due(sent_at: Option<Instant>, seen: &Observed, now: Instant) -> (Due, Instant) {
+/// Decides if a `waiting` message is due without a change, and returns when to decide again at the
+/// latest.
+fn waiting_due(sent_at: Option<Instant>, seen: &Observed, now: Instant) -> (bool, Instant) {
     // Often enough that a caller can renew its lease with each message, and needs no timer.
     let silence = WAITING_SILENCE_MAX.min(seen.ttl.as_duration() / 3);
-    let (due, next) = match sent_at {
-        Some(at) if now < at + WAITING_INTERVAL => (Due::NotYet, at + WAITING_INTERVAL),
-        Some(at) if now < at + silence => (Due::IfChanged, at + silence),
-        _ => (Due::Now, now + silence),
+    let (is_due, next) = match sent_at {
+        Some(at) if now < at + silence => (false, at + silence),
+        _ => (true, now + silence),
     };
 
     // The waiter must also wake up in time to report a lost lease or a timeout.
     let left = seen.valid_for.less(LOST_MESSAGE_MARGIN).min(seen.wait_left);
-    (due, next.min(now + left.as_duration()))
+    (is_due, next.min(now + left.as_duration()))
 }
 
 #[cfg(test)]
@@ -228,10 +242,9 @@ mod tests {
     }
 
     #[test]
-    fn waiting_messages_have_a_shortest_interval_and_end_at_the_deadline() {
+    fn a_waiter_wakes_up_at_its_deadline() {
         let (now, seen) = (Instant::now(), waiting(10_000, 300));
-        assert_eq!(waiting_due(None, &seen, now), (Due::Now, now + Duration::from_millis(300)));
-        assert_eq!(waiting_due(Some(now), &seen, now), (Due::NotYet, now + WAITING_INTERVAL));
+        assert_eq!(waiting_due(None, &seen, now), (true, now + Duration::from_millis(300)));
     }
 
     #[test]
@@ -239,9 +252,9 @@ mod tests {
         let (now, ms) = (Instant::now(), Duration::from_millis);
         for (ttl, silence) in [(60_000, ms(3_000)), (1_500, ms(500))] {
             let (seen, due) = (waiting(ttl, 3_600_000), now + silence);
-            assert_eq!(waiting_due(None, &seen, now), (Due::Now, due));
-            assert_eq!(waiting_due(Some(now), &seen, due - ms(1)), (Due::IfChanged, due));
-            assert_eq!(waiting_due(Some(now), &seen, due), (Due::Now, due + silence));
+            assert_eq!(waiting_due(None, &seen, now), (true, due));
+            assert_eq!(waiting_due(Some(now), &seen, due - ms(1)), (false, due));
+            assert_eq!(waiting_due(Some(now), &seen, due), (true, due + silence));
         }
     }
 }

@@ -86,3 +86,45 @@ async fn a_waiter_from_before_a_rise_is_announced_only_with_its_new_token() {
         assert_eq!(next(stream).await["token"], held["token"]);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_waiter_is_told_of_ten_holders_and_how_many_there_are() {
+    let server = Server::start(Options::default()).await;
+    let acquire = async |query: &str, body: Value| {
+        server.ask("POST", &format!("/v1/locks/a{query}"), &[], body.to_string()).await.json()
+    };
+    let mut tokens = Vec::new();
+    for _ in 0..12 {
+        tokens.push(acquire("?for=5m", json!({"slots": 12})).await["token"].clone());
+    }
+
+    let mut waiter = server.stream("POST", "/v1/locks/a", json!({"slots": 12})).await;
+    for told in [
+        waiter.message().await,
+        acquire("", json!({"slots": 12, "wait": "0s"})).await,
+        acquire("", json!({"slots": 12, "wait": "50ms"})).await,
+        acquire("?for=5m", json!({"slots": 12})).await,
+    ] {
+        let named = told["holders"].as_array().unwrap().iter().map(|it| it["token"].clone());
+        assert_eq!(Vec::from_iter(named), tokens[..10], "{told}");
+        assert_eq!(told["holder_count"], 12, "{told}");
+    }
+    assert_eq!(server.get("/v1/locks/a").await.json()["holders"].as_array().unwrap().len(), 12);
+}
+
+/// The lease is so long that only the release can wake the stream before the test gives up.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_former_waiter_learns_that_its_entry_was_released() {
+    let server = Server::start(Options::default()).await;
+    let mut first = server.stream("POST", "/v1/locks/a", json!({})).await;
+    assert_eq!(first.message().await["state"], "held");
+    let lease = server.ask("POST", "/v1/leases", &[], r#"{"ttl": "1h"}"#).await.json();
+    let mut second = server.stream("POST", "/v1/locks/a", json!({"lease": lease["lease"]})).await;
+    assert_eq!(second.message().await["state"], "waiting");
+
+    drop(first);
+    let held = second.message().await;
+    assert_eq!(held["state"], "held");
+    server.ask("DELETE", &format!("/v1/locks/a?token={}", held["token"]), &[], "").await;
+    assert_eq!(second.message().await["state"], "lost");
+}

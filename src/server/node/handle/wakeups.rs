@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use quorumd_base::{LeaseId, Revision, Token, limits, lock};
 use quorumd_engine::replica::Published;
-use quorumd_engine::state::{LeaseChange, QueueName, StateMachine};
+use quorumd_engine::state::{Event, LeaseChange, QueueName, StateMachine, parse_queue_key};
 use quorumd_engine::watch::{Cursor, Delivery, History, Registry, WatcherId};
 use tokio::sync::Notify;
 
@@ -19,13 +19,19 @@ use super::Node;
 pub enum Topic {
     /// The history was compacted.
     Compaction,
+    /// The queue entry with this token: it was added, removed or changed.
+    Entry(QueueName, Token),
+    /// The leader of an election, or its value.
+    Leader(QueueName),
     /// A lease: it began or ended, or this node's promise for it changed.
     Lease(LeaseId),
-    /// The queue of a lock or election: an entry was added, removed or changed.
+    /// A queue: any entry was added, removed or changed. If each entry had a task that follows this
+    /// all the time, a queue would cost the square of its length.
     Queue(QueueName),
     /// The node's status: role, leader, members, readiness.
     Status,
     /// The end of a wait: the waiter has acquired the lock, its barrier is open, or it is gone.
+    /// The subscription should end then, because each further change of the queue may wake it.
     Turn(QueueName, Token),
 }
 
@@ -59,14 +65,33 @@ impl Waiting {
         self.ids_used
     }
 
+    /// Wakes those who follow the queue entry that an event is about, if it is about one.
+    fn wake_entry(&self, event: &Event, machine: &StateMachine) {
+        let Some((queue, ..)) = parse_queue_key(&event.record.key) else { return };
+        let token = Token(event.previous.as_ref().unwrap_or(&event.record).create_revision.get());
+        if !machine.is_waiting(&queue, token) {
+            self.wake(&Topic::Turn(queue.clone(), token));
+        }
+
+        // A waiter that is promoted has no event of its own, but the entry ahead of it has one.
+        let leader = Topic::Leader(queue.clone());
+        if self.subscriptions.contains_key(&leader)
+            && machine.first_holders(&queue, 1).first().is_none_or(|first| token <= first.token)
+        {
+            self.wake(&leader);
+        }
+        self.wake(&Topic::Entry(queue, token));
+    }
+
+    /// Wakes the new holders. Turns come in the order of the tokens, so the first entry that still
+    /// waits ends the search.
     fn wake_turns(&self, queue: &QueueName, machine: &StateMachine) {
         let turn = |token| Topic::Turn(queue.clone(), Token(token));
         for (topic, _) in self.subscriptions.range(turn(0)..=turn(u64::MAX)) {
-            if let Topic::Turn(_, token) = topic
-                && !machine.is_waiting(queue, *token)
-            {
-                self.wake(topic);
+            if matches!(topic, Topic::Turn(_, token) if machine.is_waiting(queue, *token)) {
+                return;
             }
+            self.wake(topic);
         }
     }
 
@@ -121,9 +146,14 @@ impl Wakeups {
         for &lease in &published.promises {
             waiting.wake(&Topic::Lease(lease));
         }
+        if !published.queues.is_empty() {
+            for event in published.events.iter().flat_map(|revision| &revision.events) {
+                waiting.wake_entry(event, machine);
+            }
+        }
         for queue in BTreeSet::from_iter(&published.queues) {
-            waiting.wake(&Topic::Queue(queue.clone()));
             waiting.wake_turns(queue, machine);
+            waiting.wake(&Topic::Queue(queue.clone()));
         }
         if published.status {
             waiting.wake(&Topic::Status);

@@ -30,6 +30,21 @@ struct Inner {
     stamp: Option<StoreVersion>,
 }
 
+/// What a caller is told about the holders that it waits for.
+pub struct NamedHolders {
+    /// The oldest holders, at most [`limits::NAMED_HOLDERS_MAX`].
+    pub first: Vec<Place>,
+    /// The number of all holders.
+    pub count: usize,
+}
+
+impl NamedHolders {
+    /// Returns the number of holders, unless all of them are named.
+    pub fn count_if_cut(&self) -> Option<u64> {
+        (self.count > self.first.len()).then_some(self.count as u64)
+    }
+}
+
 /// Seconds after which the caller may repeat a request that was refused temporarily.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
@@ -47,6 +62,7 @@ impl ApiError {
             mod_revision: None,
             revision: None,
             holders: None,
+            holder_count: None,
             rule: None,
         };
         Self(Box::new(Inner { problem, allow: None, stamp: None }))
@@ -140,13 +156,14 @@ impl ApiError {
     }
 
     /// 409: others hold the lock or election, and the caller's wait has timed out.
-    pub fn lock_held(holders: Vec<Place>) -> Self {
-        let detail = match holders.len() {
+    pub fn lock_held(holders: NamedHolders) -> Self {
+        let detail = match holders.count {
             1 => "another caller is the holder".to_owned(),
             many => format!("all slots are taken by {many} holders"),
         };
         let mut failure = Self::new(Code::LockHeld, detail);
-        failure.0.problem.holders = Some(holders);
+        failure.0.problem.holder_count = holders.count_if_cut();
+        failure.0.problem.holders = Some(holders.first);
         failure
     }
 
@@ -441,10 +458,10 @@ impl From<&StartPhase> for ApiError {
     }
 }
 
-/// Converts a refusal by the state machine. `holders` are the holders of a lock, as the API shows
-/// them.
+/// Converts a refusal by the state machine. `first` are the oldest holders of a lock, as the API
+/// shows them.
 impl From<(Refusal, Vec<Place>)> for ApiError {
-    fn from((refusal, holders): (Refusal, Vec<Place>)) -> Self {
+    fn from((refusal, first): (Refusal, Vec<Place>)) -> Self {
         match refusal {
             Refusal::Compacted { compact_revision } => Self::compacted(compact_revision),
             Refusal::DuplicateKey => Self::invalid("a transaction may not write one key twice"),
@@ -452,7 +469,9 @@ impl From<(Refusal, Vec<Place>)> for ApiError {
             Refusal::FutureRevision { revision } => Self::future(revision),
             Refusal::LeaseNotFound { .. } => Self::lease_not_found(),
             Refusal::LeaseOfGrant => Self::lease_of_grant(),
-            Refusal::LockHeld { .. } => Self::lock_held(holders),
+            Refusal::LockHeld { holders } => {
+                Self::lock_held(NamedHolders { first, count: holders.len() })
+            }
             Refusal::LeasePinned => {
                 Self::conflict("the lease belongs to an unmanaged service: see `quorumctl manage`")
             }

@@ -51,10 +51,14 @@ class Place:
 
 @dataclass(frozen=True, kw_only=True)
 class Waiting:
-    """`position` callers must leave before this one acquires the lock."""
+    """`position` callers must leave before this one acquires the lock.
+
+    `holders` are the 10 oldest at most. If there are more, `holder_count` is the number of all.
+    """
 
     position: int
     holders: list[Place] = field(default_factory=list)
+    holder_count: int | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -296,4 +300,5 @@ class ProblemDocument:
     mod_revision: int | None = None
     revision: int | None = None
     holders: list[Place] = field(default_factory=list)
+    holder_count: int | None = None
     rule: str | None = None
