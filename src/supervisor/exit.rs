@@ -45,6 +45,11 @@ impl Failure {
         Self { status, code: None, applied: None, message: message.into() }
     }
 
+    /// Returns the failure of a write that is not sent, because every daemon would refuse its size.
+    pub fn too_large(message: String) -> Self {
+        Self { status: FAILED, code: Some(Code::TooLarge), applied: Some(Applied::No), message }
+    }
+
     /// Returns the failure of execve(2), with the status that a shell would give it.
     pub fn cannot_run(program: &OsStr, error: &io::Error) -> Self {
         let is_missing = error.kind() == io::ErrorKind::NotFound;

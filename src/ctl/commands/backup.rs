@@ -35,6 +35,8 @@ use crate::session::Session;
 
 /// Number of bytes that are read from a file at once.
 const CHUNK_BYTES: usize = 256 * 1024;
+/// Size in bytes above which the rest of a file cannot be the trailer of etcd's format.
+const TRAILER_BYTES_MAX: usize = 4 * 1024;
 /// Maximum number of prefixes that `inspect` shows. Further keys are counted together.
 const PREFIXES_MAX: usize = 1_000;
 
@@ -372,6 +374,8 @@ impl Summary {
 struct Scan {
     reader: BackupReader,
     header: Option<BackupHeader>,
+    /// The number of bytes that were added after the last block was read.
+    trailer_bytes: Option<usize>,
     keys: u64,
     bytes: u64,
     /// Number and size of the keys with each prefix.
@@ -381,9 +385,17 @@ struct Scan {
 impl Scan {
     fn add(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.reader.add(bytes);
+        if let Some(trailer_bytes) = &mut self.trailer_bytes {
+            *trailer_bytes += bytes.len();
+            // The reader would keep the whole rest of the file, only to refuse it at the end.
+            if *trailer_bytes > TRAILER_BYTES_MAX {
+                return self.reader.finish().map_err(invalid_backup);
+            }
+        }
+
         while let Some(block) = self.reader.next_block().map_err(invalid_backup)? {
             match block {
-                BackupBlock::End { .. } => {}
+                BackupBlock::End { .. } => self.trailer_bytes = Some(0),
                 BackupBlock::Header(header) => self.header = Some(header),
                 BackupBlock::Records { records } => {
                     for record in &records {

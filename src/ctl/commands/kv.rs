@@ -1,34 +1,47 @@
 //! The commands for keys: `put`, `get`, `delete`, `list`, `txn` and `compact`.
 
 use std::ffi::OsString;
-use std::fs;
-use std::io::{self, IsTerminal as _, Read as _};
+use std::fs::File;
+use std::io::{self, ErrorKind, IsTerminal as _, StdinLock};
 use std::path::PathBuf;
 
 use clap::{Arg, Args, Command};
+use quorumd_base::limits;
 use quorumd_client::{
     Client, DeleteOptions, Fence, GetOptions, HexId, ListOptions, PutCondition, PutOptions,
     ReadOptions, Record, Target, TxnAnswer, TxnOperation, TxnRequest, TxnResult,
 };
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
-use quorumd_support::os::decode_text;
+use quorumd_support::os::{decode_text, read_at_most};
 use quorumd_support::terminal::{escaped, print_note};
 
 use crate::hints::hint_at_glob;
 use crate::output::{Output, bytes_of, print_raw, record_page};
 use crate::session::{Session, WriteArgs};
 
+/// Maximum size in bytes of a request or a value in a file. Indentation, escapes and UTF-16 make it
+/// longer there than it is sent.
+pub(super) const WRITTEN_BYTES_MAX: usize = 8 * limits::REQUEST_BYTES_MAX;
+
 fn read_options(local: bool) -> ReadOptions {
     if local { ReadOptions::local() } else { ReadOptions::default() }
 }
 
-fn standard_input() -> io::Result<Vec<u8>> {
+/// Returns the standard input, and tells a person at the terminal how to end it.
+pub(super) fn standard_input() -> StdinLock<'static> {
     if io::stdin().is_terminal() {
         print_note("reading from the terminal: end with Ctrl-D");
     }
-    let mut bytes = Vec::new();
-    io::stdin().lock().read_to_end(&mut bytes)?;
-    Ok(bytes)
+    io::stdin().lock()
+}
+
+fn read_value() -> Result<Vec<u8>, Failure> {
+    read_at_most(standard_input(), limits::VALUE_BYTES_MAX).map_err(|error| match error.kind() {
+        ErrorKind::FileTooLarge => {
+            Failure::too_large(format!("nothing was stored: the value is {error}"))
+        }
+        _ => Failure::from(error),
+    })
 }
 
 // The names begin with `if`, because `put KEY --token=abc` stores a value.
@@ -126,7 +139,7 @@ impl Put {
     ) -> Result<u8, Failure> {
         let value = match self.value.as_ref().filter(|value| *value != "-") {
             Some(value) => bytes_of(value),
-            None => standard_input()?.into(),
+            None => read_value()?.into(),
         };
         // `echo "$EMPTY"` writes a line break.
         if self.value.is_none() && matches!(&value[..], b"" | b"\n") {
@@ -347,12 +360,18 @@ impl Txn {
             .as_ref()
             .map_or_else(|| "standard input".to_owned(), |file| file.display().to_string());
         let json = match self.file.filter(|file| file.as_os_str() != "-") {
-            Some(file) => fs::read(&file),
-            None => standard_input(),
+            Some(file) => File::open(file).and_then(|file| read_at_most(file, WRITTEN_BYTES_MAX)),
+            None => read_at_most(standard_input(), WRITTEN_BYTES_MAX),
         };
 
         let wrong = |error: &dyn std::fmt::Display| Failure::new(USAGE, format!("{name}: {error}"));
-        let json = json.map_err(|error| wrong(&error))?;
+        let json = json.map_err(|error| match error.kind() {
+            ErrorKind::FileTooLarge => Failure::too_large(format!(
+                "{name} is {error}, and a request can have {}: split the transaction",
+                limits::REQUEST_BYTES_MAX
+            )),
+            _ => wrong(&error),
+        })?;
         let json = decode_text(&json).map_err(|error| wrong(&error))?;
         let request: TxnRequest = serde_json::from_str(&json).map_err(|error| wrong(&error))?;
 

@@ -10,7 +10,7 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use quorumd_client::messages::DurationText;
 use quorumd_engine::wire::Admission;
-use quorumd_support::os::decode_text;
+use quorumd_support::os::{decode_text, read_small_file};
 
 use super::files::admission::{Applicant, OwnAddress, Round, load_or_create_key};
 use super::files::node_files::{NodeFiles, NodeOptions};
@@ -55,8 +55,8 @@ fn create_node(options: &JoinOptions) -> Result<(), Failure> {
     if let Some(config) = options.place.existing() {
         // The token may be gone by now, and so may the CA that it names.
         let token = read_token(options).ok().and_then(|text| JoinToken::parse(&text).ok());
-        if let (Some(token), Ok(roots)) = (token, fs::read_to_string(&config.tls.ca))
-            && !Pin::of_pem(&roots).contains(&token.pin)
+        if let (Some(token), Ok(roots)) = (token, read_small_file(&config.tls.ca))
+            && !Pin::of_pem(&String::from_utf8_lossy(&roots)).contains(&token.pin)
         {
             let name = &config.name;
             let directory = options.place.config_dir.display();

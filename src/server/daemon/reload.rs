@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 use quorumd_base::log;
 use quorumd_client::messages::ReloadAnswer;
 use quorumd_support::file_watch::FileWatch;
+use quorumd_support::os::read_small_file;
 use quorumd_support::systemd::{NotifyState, notify};
 use ring::digest::{SHA256, digest};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -397,7 +398,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 }
 
 fn contents(paths: &[PathBuf]) -> Contents {
-    let content = |path: &PathBuf| match std::fs::read(path) {
+    let content = |path: &PathBuf| match read_small_file(path) {
         Ok(content) => Ok(digest(&SHA256, &content).as_ref().to_vec()),
         Err(error) => Err(error.kind()),
     };

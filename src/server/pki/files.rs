@@ -2,17 +2,14 @@
 //!
 //! `credentials.rs` and `authority.rs` check what the files contain.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::fs::OpenOptions;
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use quorumd_support::os;
 
 use super::{PkiError, pem, pipes};
-
-/// Largest file that is read, in bytes. A bundle of some dozens of roots is smaller.
-const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 /// Returns all certificates and keys of a PEM file, in the strict form that libraries read.
 pub fn read_pem(path: &Path) -> Result<String, PkiError> {
@@ -30,16 +27,7 @@ pub(crate) fn drain_pipe(path: &Path) {
 }
 
 pub(super) fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
-    pipes::read_once(path, || read_anew(path))
-}
-
-fn read_anew(path: &Path) -> io::Result<Vec<u8>> {
-    let mut content = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut content)?;
-    if content.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other("the file is larger than 1 MiB: not a certificate"));
-    }
-    Ok(content)
+    pipes::read_once(path, || os::read_small_file(path))
 }
 
 /// Replaces a file: see [`os::replace_file`].

@@ -6,6 +6,7 @@ mod directory;
 mod encoding;
 #[cfg(feature = "daemon")]
 mod file_lock;
+mod limited;
 #[cfg(feature = "daemon")]
 mod private_output;
 mod process;
@@ -22,6 +23,7 @@ pub use directory::{create_directories, sync_name};
 pub use encoding::{NotText, decode_text};
 #[cfg(feature = "daemon")]
 pub use file_lock::FileLock;
+pub use limited::{read_at_most, read_small_file};
 #[cfg(feature = "daemon")]
 pub use private_output::make_stdout_private;
 pub use process::{ProcessStat, kernel_boot_id};

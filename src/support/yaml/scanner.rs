@@ -63,6 +63,16 @@ impl<'a> Scanner<'a> {
         Self { rest: text, ..Self::default() }
     }
 
+    /// Returns the position in bytes at which the last token ends.
+    pub(super) fn offset(&self) -> usize {
+        self.offset
+    }
+
+    /// Returns the number of lists and maps that are open after the last token.
+    pub(super) fn depth(&self) -> usize {
+        self.indents.len() + self.brackets
+    }
+
     fn skip_to_token(&mut self) {
         loop {
             match self.peek() {

@@ -1,13 +1,16 @@
 //! Values on their way into and out of the store: none is misread, and none reaches a report.
 
 use std::fs;
+use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Stdio;
 
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 use crate::ctl::cli::expect_success;
 use crate::ctl::files::{Service, configure, once, out, start};
-use crate::support::harness::{Cluster, Options, report_skipped, wait_until};
+use crate::support::harness::{Cluster, Options, quorumctl, report_skipped, wait_until};
 use crate::support::http::ask;
 use crate::support::sidecar::differs;
 
@@ -118,4 +121,43 @@ fn a_media_type_that_the_caller_refuses_or_ranks_lower_is_not_sent() {
     assert_eq!(get("application/json;q=0").text(), "v");
     assert_eq!(get("application/json;q=0.5, application/octet-stream").text(), "v");
     assert_eq!(get("application/json;q=0.5, */*;q=0.1").json()["value"], "v");
+}
+
+/// Pipes `start` and then up to 64 MiB of zeros into `quorumctl`. Returns its exit status, its
+/// errors, and how many whole MiB it has taken.
+fn pipe_into(socket: &Path, arguments: &[&str], start: &[u8]) -> (Option<i32>, String, usize) {
+    let mut command = quorumctl(socket);
+    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let mut input = child.stdin.take().unwrap();
+    input.write_all(start).unwrap();
+    let zeros = vec![0; 1 << 20];
+    let taken = (0..64).take_while(|_| input.write_all(&zeros).is_ok()).count();
+    drop(input);
+
+    let output = child.wait_with_output().unwrap();
+    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned(), taken)
+}
+
+#[test]
+fn input_is_read_only_up_to_its_limit() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let socket = cluster.socket(0);
+    let mut cases = vec![
+        (vec!["put", "k"], Vec::new(), 1, "longer than 1048576 bytes", 1),
+        (vec!["txn"], Vec::new(), 1, "longer than 12582912 bytes", 12),
+        (vec!["import", "a/", "-"], Vec::new(), 2, "NUL character", 1),
+    ];
+    if !differs("administration") {
+        let backup = ask(socket, "GET /v1/backup", &[], b"").expect(200).body;
+        cases.push((vec!["backup", "inspect", "-"], backup, 1, "bytes after the end", 0));
+    }
+
+    for (arguments, start, status, cause, limit) in cases {
+        let (code, said, taken) = pipe_into(socket, &arguments, &start);
+        assert!(code == Some(status) && said.contains(cause), "{arguments:?}: {code:?} {said}");
+        // The pipe's buffer takes up to 1 MiB more.
+        assert!(taken <= limit + 1, "{arguments:?} has read {taken} MiB");
+    }
+    ask(socket, "GET /v1/kv/k", &[], b"").expect(404);
 }

@@ -11,7 +11,9 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
-use quorumd_support::os::{make_stdout_private, replace_file, rfc3339, since_1970};
+use quorumd_support::os::{
+    make_stdout_private, read_small_file, replace_file, rfc3339, since_1970,
+};
 use quorumd_support::secrets::{has_secret, without_secret};
 use quorumd_support::terminal::escaped;
 use serde_json::{Map, Value, json};
@@ -188,7 +190,8 @@ fn log_line(entry: &str) -> String {
 
 /// Returns the configuration file without what must stay secret.
 fn configuration(path: &Path) -> String {
-    match std::fs::read_to_string(path) {
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).map_err(io::Error::other);
+    match read_small_file(path).and_then(text) {
         Ok(text) => without_secrets(&text),
         Err(error) => format!("# cannot read {}: {error}\n", path.display()),
     }

@@ -14,6 +14,30 @@ use super::{dotenv, properties};
 
 const NO_TOML: &str = "TOML is not supported: convert it to JSON, as with `yq -p toml -o json`";
 
+/// The format that the name of a file announces.
+#[derive(Clone, Copy)]
+pub(super) enum Format {
+    Document(Syntax),
+    Env,
+    Properties,
+    Toml,
+    Unknown,
+}
+
+impl Format {
+    pub(super) fn of_path(path: &Path) -> Self {
+        let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+        match Syntax::of_path(path) {
+            Some(syntax) => Self::Document(syntax),
+            None if name.ends_with(".jsonc") => Self::Document(Syntax::Json),
+            None if name.ends_with(".toml") => Self::Toml,
+            None if name.ends_with(".properties") => Self::Properties,
+            None if name.ends_with(".env") || name.contains(".env.") => Self::Env,
+            None => Self::Unknown,
+        }
+    }
+}
+
 /// One assignment in a `.env` or `.properties` file.
 pub(super) struct Setting {
     pub(super) line: usize,
@@ -30,42 +54,38 @@ pub(super) fn read(
     number: Option<NonZeroUsize>,
     prefix: &Prefix,
 ) -> Result<Source, String> {
-    let syntax = Syntax::of_path(path);
-    let json_or_yaml = || document::read(bytes, syntax, number, prefix);
+    let json_or_yaml = || document::read(bytes, None, number, prefix);
     // JSON and YAML may have any file name. But `a = "b: c"` is valid YAML only by accident.
     let is_intended =
         |source: &Source| source.values.keys().all(|key| !prefix.name(key).contains(&b'='));
     let misnamed = |error: String| json_or_yaml().ok().filter(is_intended).ok_or(error);
 
-    let name = path.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    if syntax.is_some() {
-        json_or_yaml()
-    } else if name.ends_with(".jsonc") {
-        document::read(bytes, Some(Syntax::Json), number, prefix)
-    } else if name.ends_with(".toml") {
-        misnamed(NO_TOML.to_owned())
-    } else if name.ends_with(".properties") {
-        let text = with_lf(&properties::decode(bytes)?);
-        if text.trim_start().starts_with(['{', '['])
-            && let Ok(source) = json_or_yaml()
-        {
-            return Ok(source);
+    match Format::of_path(path) {
+        Format::Document(syntax) => document::read(bytes, Some(syntax), number, prefix),
+        Format::Env => {
+            let text = with_lf(&decode_text(bytes).map_err(|error| error.to_string())?);
+            match dotenv::settings(&text) {
+                Ok(settings) => collect(vec![settings], number, prefix),
+                Err(error) => misnamed(error),
+            }
         }
-        collect(properties::documents(&text)?, number, prefix)
-    } else if name.ends_with(".env") || name.contains(".env.") {
-        let text = with_lf(&decode_text(bytes).map_err(|error| error.to_string())?);
-        match dotenv::settings(&text) {
-            Ok(settings) => collect(vec![settings], number, prefix),
-            Err(error) => misnamed(error),
+        Format::Properties => {
+            let text = with_lf(&properties::decode(bytes)?);
+            if text.trim_start().starts_with(['{', '['])
+                && let Ok(source) = json_or_yaml()
+            {
+                return Ok(source);
+            }
+            collect(properties::documents(&text)?, number, prefix)
         }
-    } else {
-        json_or_yaml().map_err(|error| match begins_with_assignment(bytes) {
+        Format::Toml => misnamed(NO_TOML.to_owned()),
+        Format::Unknown => json_or_yaml().map_err(|error| match begins_with_assignment(bytes) {
             true => format!(
                 "{error}; NAME=value is read only from files named *.env or *.properties, and \
                  {NO_TOML}"
             ),
             false => error,
-        })
+        }),
     }
 }
 

@@ -1,8 +1,6 @@
 //! `quorumctl import`: makes the keys of a prefix match a document or a directory.
 
 use std::ffi::OsString;
-use std::fs::File;
-use std::io::{self, IsTerminal as _, Read};
 use std::num::NonZeroUsize;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
@@ -15,8 +13,8 @@ use super::apply::apply;
 use super::keys::Prefix;
 use super::plan::{Extra, Plan};
 use super::report::{self, Outcome, Report};
-use super::source::{SOURCE_BYTES_MAX, Source};
-use super::{directory, format};
+use super::source::Source;
+use super::{directory, format, input};
 use crate::session::Session;
 
 #[derive(Args, Debug)]
@@ -80,9 +78,7 @@ impl Import {
             }
             directory::read(&self.source, &prefix)?
         } else {
-            let bytes =
-                if is_stdin { read_stdin() } else { File::open(&self.source).and_then(all) };
-            let bytes = bytes.map_err(|error| format!("{name}: {error}"))?;
+            let bytes = input::read(&self.source).map_err(|error| format!("{name}: {error}"))?;
             if bytes.trim_ascii().is_empty() {
                 // This is what a pipe delivers if the command before it has failed.
                 return Err(format!("{name} is empty"));
@@ -110,20 +106,5 @@ impl Import {
             print_note(&format!("warning: the flags of {count} of the keys are not imported"));
         }
         Ok(source)
-    }
-}
-
-fn read_stdin() -> io::Result<Vec<u8>> {
-    if io::stdin().is_terminal() {
-        print_note("reading from the terminal: end with Ctrl-D");
-    }
-    all(io::stdin().lock())
-}
-
-fn all(input: impl Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    match input.take(SOURCE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > SOURCE_BYTES_MAX {
-        true => Err(io::Error::other(format!("longer than {SOURCE_BYTES_MAX} bytes"))),
-        false => Ok(bytes),
     }
 }

@@ -1,9 +1,10 @@
 //! `quorumctl export` and `import`: move the keys of a prefix to and from files.
 //!
-//! `export.rs` and `import.rs` are the commands, `directory.rs` reads and writes a tree of files,
-//! and `apply.rs` sends the transactions. The other files do no I/O. An import goes from text
-//! through `document.rs` (with `selection.rs` and `dump.rs`) to a `source.rs`, from
-//! there to a `plan.rs`, and to a `report.rs`. `keys.rs` and `paths.rs` have the rules for names.
+//! `export.rs` and `import.rs` are the commands, `input.rs` reads a file, `directory.rs` reads and
+//! writes a tree of files, and `apply.rs` sends the transactions. The other files do no I/O. An
+//! import goes from text through `document.rs` (with `selection.rs` and `dump.rs`) to a
+//! `source.rs`, from there to a `plan.rs`, and to a `report.rs`. `keys.rs` and `paths.rs` have the
+//! rules for names.
 //! `format.rs` chooses `dotenv.rs` or `properties.rs` as the parser if the file has such a name.
 //! `undo.rs` reads its plan from the history instead of a file.
 
@@ -15,6 +16,7 @@ mod dump;
 pub(crate) mod export;
 mod format;
 pub(crate) mod import;
+mod input;
 mod keys;
 mod paths;
 mod plan;

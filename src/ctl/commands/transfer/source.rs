@@ -10,6 +10,10 @@ use super::keys::{Prefix, Skip, reserved, shown};
 /// Maximum size in bytes of the input, and of the memory that its keys take in the store.
 pub(super) const SOURCE_BYTES_MAX: u64 = limits::STORE_BYTES_MAX_DEFAULT;
 
+pub(super) fn too_many_keys() -> String {
+    format!("the keys need more than {SOURCE_BYTES_MAX} bytes in the store")
+}
+
 /// The valid content of a file or directory, by whole keys.
 #[derive(Debug)]
 pub(super) struct Source {
@@ -53,7 +57,7 @@ impl Source {
         }
         self.bytes += (key.len() + value.len() + limits::VERSION_OVERHEAD_BYTES) as u64;
         if self.bytes > SOURCE_BYTES_MAX {
-            return Err(format!("the keys need more than {SOURCE_BYTES_MAX} bytes in the store"));
+            return Err(too_many_keys());
         }
         self.values.insert(key, value);
         Ok(())

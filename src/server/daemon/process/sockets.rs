@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
 use quorumd_base::log;
-use quorumd_support::os::decode_text;
+use quorumd_support::os::{decode_text, read_small_file};
 use tokio::net::UnixListener;
 
 use super::exit::{ExitCode, Failure};
@@ -169,7 +169,7 @@ pub(crate) fn read_token(path: &Path) -> anyhow::Result<String> {
         );
     }
 
-    let bytes = fs::read(path)
+    let bytes = read_small_file(path)
         .with_context(|| format!("cannot read http.token_file {}", path.display()))?;
     let text =
         decode_text(&bytes).with_context(|| format!("http.token_file {}", path.display()))?;
@@ -273,5 +273,9 @@ mod tests {
             fs::write(&path, bad).expect("the file can be written");
             assert!(read_token(&path).is_err(), "{bad:?} was accepted as a token");
         }
+
+        fs::write(&path, "x".repeat(2 << 20)).expect("the file can be written");
+        let said = format!("{:#}", read_token(&path).expect_err("it is too long"));
+        assert!(said.contains("longer than 1048576 bytes"), "{said}");
     }
 }
