@@ -10,6 +10,7 @@ use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use quorumd_base::limits;
 use quorumd_support::accept::next_connection;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -42,6 +43,7 @@ where
 
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+        builder.max_header_size(limits::HEAD_BYTES_MAX);
         let connection = builder.serve_connection(TokioIo::new(stream), service);
         tokio::spawn(async move {
             // An error means that the peer has closed the connection, or sent no HTTP.

@@ -12,7 +12,6 @@ use http::header::CONNECTION;
 use http::{HeaderValue, Request, StatusCode};
 use http_body_util::Either;
 use hyper::body::{Body as HttpBody, Bytes, Frame, Incoming, SizeHint};
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use quorumd_base::{LeaseId, limits, log};
@@ -30,6 +29,7 @@ use crate::api::routes::route::{Relay, Usage};
 use crate::host::{AccessRules, Caller, Subject};
 use crate::sidecar::http::body::{RequestBody, check_headers, read as read_body};
 use crate::sidecar::http::connection::{Activity, MonitoredSocket, Phase};
+use crate::sidecar::http::head::http1_builder;
 use crate::sidecar::http::loopback::LoopbackAuth;
 use crate::sidecar::http::params::{Params, lease_id, path_bytes};
 use crate::sidecar::http::problem::ApiError;
@@ -235,11 +235,8 @@ impl Agent {
             let (agent, connection) = (self.clone(), state.clone());
             Ok::<_, Infallible>(reply.map(|body| Observed { body, agent, connection }))
         });
-        let connection = http1::Builder::new()
-            .header_read_timeout(None)
-            .max_headers(limits::HEADERS_MAX)
-            .max_buf_size(limits::HEAD_BYTES_MAX)
-            .serve_connection(socket, service);
+        let connection =
+            http1_builder().header_read_timeout(None).serve_connection(socket, service);
 
         let must_stop_waiting = async {
             self.grants.linger.until_begun().await;

@@ -609,3 +609,15 @@ fn an_invalid_json_field_is_named() {
         assert!(detail.starts_with(&format!("the JSON body: {expected}")), "{detail}");
     }
 }
+
+#[test]
+fn headers_above_the_limit_get_431_even_if_the_client_reads_only_after_sending() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let status = |head_bytes: usize| {
+        let head = |filler: &str| request("GET /healthz", &[("X-Filler", filler)], b"");
+        let mut stream = send(cluster.socket(0), b"").unwrap();
+        stream.write_all(&head(&"a".repeat(head_bytes - head("").len()))).unwrap();
+        read_answer(&mut BufReader::new(stream), false).unwrap().status
+    };
+    assert_eq!([65_536, 65_537, 100_000, 4_000_000].map(status), [200, 431, 431, 431]);
+}

@@ -91,6 +91,8 @@ fn only_the_browser_that_opened_the_link_can_read() {
     }
     assert!(!page.text().contains("NONCE") && !page.text().contains(&ui.code));
 
+    ui.ask("GET /", &[host, ("X-Filler", &"a".repeat(65_536))]).expect(431);
+
     // None of these requests uses up the code.
     let port = ui.host.rsplit(':').next().unwrap();
     let other_name = format!("localhost:{port}");

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 
 use http::header::{CONTENT_TYPE, HOST};
-use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, Version};
+use http::{HeaderMap, HeaderValue, Method as HttpMethod, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::rt::{Read, Write};
 use hyper::service::service_fn;
@@ -28,11 +28,14 @@ use crate::api::rights::{old_format, restore_wait};
 use crate::host::Denied;
 use crate::sidecar::http::body::RequestBody;
 use crate::sidecar::http::connection::Phase;
+use crate::sidecar::http::head;
 use crate::sidecar::http::loopback::{is_from_web_page, is_loopback_name};
 use crate::sidecar::http::memory::Account;
 
 /// Maximum number of requests and streams at the same time on one connection.
 const STREAMS_MAX: u32 = 1_000;
+/// Maximum size of a request's headers in HTTP/2, where each of the streams can have that much.
+const HEADER_LIST_BYTES_MAX: u32 = 16 * 1024;
 /// Size of the unsent messages at which a stream makes no further ones.
 const UNSENT_BYTES_MAX: usize = 16 * 1024;
 
@@ -141,6 +144,11 @@ pub(crate) async fn serve_connection<S>(
         let call = call_of(contexts.borrow().clone(), client.clone(), &request);
         let admitted = admitted.clone();
         async move {
+            if head::is_too_large(&request) {
+                let mut response = refuse(&call, request, Fault::invalid("headers are too large"));
+                *response.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+                return Ok(response);
+            }
             Ok::<_, Infallible>(match admitted.get_or_try_init(|| admit(&call)).await {
                 Ok(()) => respond(call, request).await,
                 Err(fault) => refuse(&call, request, fault),
@@ -153,7 +161,7 @@ pub(crate) async fn serve_connection<S>(
     // A copy of a large response would no longer occupy its room (`sidecar/http/memory.rs`).
     builder.http1().writev(true);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
-    builder.http2().max_send_buf_size(UNSENT_BYTES_MAX);
+    builder.http2().max_send_buf_size(UNSENT_BYTES_MAX).max_header_list_size(HEADER_LIST_BYTES_MAX);
 
     let io = TokioIo::new(AnyAuthority::new(TokioIo::new(io)));
     let connection = builder.serve_connection(io, service);

@@ -16,9 +16,8 @@ use std::time::Duration;
 use http::header::CONNECTION;
 use http::{HeaderValue, Request, Response};
 use hyper::body::Incoming;
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use quorumd_base::{Priority, limits, log};
+use quorumd_base::{Priority, log};
 use quorumd_support::accept::next_connection;
 use rustix::net::{RecvFlags, recv};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest};
@@ -45,6 +44,7 @@ use crate::host::{Caller, Subject, priority_for_file};
 use crate::node::sleep_at_most;
 use crate::sidecar::http::body::RequestBody;
 use crate::sidecar::http::connection::{CloseCommand, MonitoredSocket, Phase};
+use crate::sidecar::http::head::http1_builder;
 use crate::sidecar::http::loopback::LoopbackAuth;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
@@ -516,11 +516,7 @@ async fn serve_connection(
     });
 
     // `close_overdue` closes slow connections, so hyper needs no timer of its own.
-    let connection = http1::Builder::new()
-        .header_read_timeout(None)
-        .max_headers(limits::HEADERS_MAX)
-        .max_buf_size(limits::HEAD_BYTES_MAX)
-        .serve_connection(io, service);
+    let connection = http1_builder().header_read_timeout(None).serve_connection(io, service);
     activity.serve(connection).await;
 }
 

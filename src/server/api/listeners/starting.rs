@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Request, Response, StatusCode};
-use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorumd_base::{Epoch, Revision, limits, log};
@@ -28,6 +27,7 @@ use crate::api::health::status::starting_view;
 use crate::host::{AccessRules, Caller, RequiredRight, Subject};
 use crate::node::{StartPhase, StartStatus, Starting};
 use crate::sidecar::http::body::RequestBody;
+use crate::sidecar::http::head::http1_builder;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::{StoreVersion, json};
 use crate::sidecar::http::stream::Body;
@@ -130,12 +130,10 @@ async fn serve<F: Future<Output = Response<Body>>>(
         async move { Ok::<_, Infallible>(response.await) }
     });
     // An error concerns only the connection of this caller.
-    let _ = http1::Builder::new()
+    let _ = http1_builder()
         .timer(TokioTimer::new())
         .header_read_timeout(limits::HEAD_TIMEOUT.as_duration())
         .keep_alive(false)
-        .max_headers(limits::HEADERS_MAX)
-        .max_buf_size(limits::HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service)
         .await;
 }

@@ -8,14 +8,14 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::rt::TokioIo;
 use hyper_util::server::graceful::GracefulConnection;
 use quorumd_base::{Span, limits, log};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
 
 /// Longest time for which the peer may take no data from a full socket or of an unread response.
@@ -23,6 +23,8 @@ const WRITE_TIMEOUT: Span = Span::from_secs(30);
 /// A connection that has waited for a request for this long can be closed: in favour of a new one,
 /// or because the daemon stops before its first request.
 const SILENT_AFTER: Span = Span::from_secs(1);
+/// How the response to a head that is too large begins. hyper sends it without asking the service.
+const HEAD_REFUSAL: &[u8] = b"HTTP/1.1 431 ";
 
 /// The current activity of a connection and its start.
 ///
@@ -281,12 +283,14 @@ pub struct MonitoredSocket<S> {
     io: TokioIo<S>,
     activity: Arc<Activity>,
     is_vectored: bool,
+    /// True if the last write was the response to a head that is too large.
+    has_refused_head: bool,
 }
 
 impl<S> MonitoredSocket<S> {
     /// Wraps a socket.
     pub fn new(socket: S, activity: Arc<Activity>) -> Self {
-        Self { io: TokioIo::new(socket), activity, is_vectored: true }
+        Self { io: TokioIo::new(socket), activity, is_vectored: true, has_refused_head: false }
     }
 
     /// Makes HTTP/2 copy small messages, so that it sends a response with one write. Otherwise it
@@ -311,13 +315,14 @@ impl<S: AsyncRead + Unpin> Read for MonitoredSocket<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> Write for MonitoredSocket<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> Write for MonitoredSocket<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
+        this.has_refused_head = buffer.starts_with(HEAD_REFUSAL);
         let poll = Pin::new(&mut this.io).poll_write(context, buffer);
         this.activity.record_write(poll)
     }
@@ -327,7 +332,25 @@ impl<S: AsyncWrite + Unpin> Write for MonitoredSocket<S> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().io).poll_shutdown(context)
+        let this = self.get_mut();
+        ready!(Pin::new(&mut this.io).poll_shutdown(context))?;
+        if !this.has_refused_head {
+            return Poll::Ready(Ok(()));
+        }
+
+        // A client that is still sending would report a broken pipe instead of the refusal. So
+        // discard what it sends, until it closes the connection or the time for a head is over.
+        if this.activity.phase.load(Ordering::Relaxed) != Phase::Head as u8 {
+            this.activity.enter(Phase::Head);
+        }
+        let mut discarded = [0; 4096];
+        loop {
+            let mut buffer = ReadBuf::new(&mut discarded);
+            ready!(Pin::new(this.io.inner_mut()).poll_read(context, &mut buffer))?;
+            if buffer.filled().is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+        }
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -340,6 +363,7 @@ impl<S: AsyncWrite + Unpin> Write for MonitoredSocket<S> {
         buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
+        this.has_refused_head = buffers.first().is_some_and(|it| it.starts_with(HEAD_REFUSAL));
         let poll = Pin::new(&mut this.io).poll_write_vectored(context, buffers);
         this.activity.record_write(poll)
     }

@@ -1,6 +1,6 @@
 //! Requests that are too large for `etcd_calls.txt`.
 
-use std::io::{Read, Write};
+use std::io::{BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::grpc::Stream;
 use super::{Server, on_both};
 use crate::support::harness::{has, test_directory};
+use crate::support::http::{read_answer, request};
 use crate::support::started::{Dev, ask_until};
 
 /// Writes the keys `k/00000`, `k/00001` and so on, a hundred in each revision.
@@ -170,4 +171,17 @@ fn a_caller_without_a_deadline_outlasts_clients_that_do_not_read() {
     let _stalled: Vec<_> = (0..8).map(|_| stall(&url)).collect();
     let answer = read_keys(&url, 3).output().unwrap().stdout;
     assert!(answer.len() > 3 << 20, "{}", String::from_utf8_lossy(&answer));
+}
+
+#[test]
+fn headers_above_the_limit_get_431() {
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    let status = |bytes: usize| {
+        let mut stream = TcpStream::connect(dev.etcd(0).trim_start_matches("http://")).unwrap();
+        let filler = "a".repeat(bytes);
+        stream.write_all(&request("GET /version", &[("X-Filler", &filler)], b"")).unwrap();
+        read_answer(&mut BufReader::new(stream), false).unwrap().status
+    };
+    assert_eq!([60_000, 66_000, 100_000].map(status), [200, 431, 431]);
 }
