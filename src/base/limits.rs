@@ -70,6 +70,8 @@ pub const LIST_KEYS_MAX: usize = 10_000;
 /// Number of keys that a list request reads before it releases the state for a moment to others:
 /// about one millisecond of work.
 pub const LIST_STEP_KEYS: usize = 4_096;
+/// Number of keys that an agent's request can look at without waiting for the scans of its rule.
+pub const SCAN_FREE_KEYS: usize = 256;
 /// Size in bytes of keys and values at which a page of a list, or a part of a watch's first
 /// snapshot, ends early: one response must not keep megabytes in memory for a slow reader.
 pub const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -11,12 +11,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorumd_base::limits;
 use quorumd_client::{
-    Client, Code, Compare, CompareOp, Error, Field, Operand, Target, TxnRequest, WriteOptions,
+    Client, Code, Compare, CompareOp, Error, Field, ListOptions, Operand, Record, Target,
+    TxnRequest, WriteOptions,
 };
 use tokio::time::Instant;
 
 use super::follow::IDLE_MAX;
-use super::inputs::{Inputs, Position, TargetKeys, count};
+use super::inputs::{Inputs, Position, TargetKeys, count, list};
 
 /// Up to this size, one read of a prefix is cheaper than the two requests that confirm a copy.
 const SMALL_KEYS_MAX: usize = 32;
@@ -164,6 +165,15 @@ async fn is_unchanged(
     position: Position,
 ) -> Result<bool, Error> {
     let read = position.read_options(client);
+
+    // A diff would wait for all scans of the agent's rule, but a list of so few keys is no scan.
+    if client.is_behind_agent() && keys.records().len() <= limits::SCAN_FREE_KEYS {
+        let revision = Some(position.revision);
+        let options = ListOptions { keys_only: true, revision, read, ..ListOptions::default() };
+        let listed = list(client, prefix, options).await?;
+        return Ok(listed.iter().map(version).eq(keys.records().iter().map(version)));
+    }
+
     if client.may_differ(prefix, since, &read).await? {
         return Ok(false);
     }
@@ -175,6 +185,10 @@ async fn is_unchanged(
 
     // The difference lacks a key that was created before the position and deleted after it.
     Ok(count(client, prefix, position.revision, read).await? == keys.records().len())
+}
+
+fn version(record: &Record) -> (&Bytes, u64) {
+    (&record.key, record.mod_revision)
 }
 
 /// A refusal confirms nothing. The read that follows reports it for the files that it concerns.

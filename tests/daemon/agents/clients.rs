@@ -183,6 +183,24 @@ fn files_are_rendered_with_the_right_to_read_alone() {
 }
 
 #[test]
+fn the_file_of_a_hundred_keys_needs_no_scan() {
+    let (members, agent) = one_member(SHOP);
+    let member = &members.cluster.nodes[0];
+    let put = |key| json!({"put": {"key": format!("shop/{key}"), "value": ""}});
+    let txn = json!({"then": Vec::from_iter((0..100).map(put))});
+    post(&member.socket, "/v1/txn", &txn.to_string()).expect(200);
+
+    let _files = start(&agent, &files_line(&agent, ""), &[]);
+    let path = agent.socket.with_file_name("out/all");
+    for value in ["first", "second"] {
+        member.put("shop/7", value);
+        wait_until(value, || fs::read_to_string(&path).ok()?.find(value));
+    }
+    let metrics = member.get("/metrics").text();
+    assert_eq!(metrics.lines().find(|line| line.contains("/v1/diff")), None);
+}
+
+#[test]
 fn commands_for_members_name_the_alternative() {
     let (_members, agent) = one_member(ALL);
     let file = agent.socket.with_file_name("db.yaml");

@@ -17,9 +17,8 @@ use tokio::time::{Duration, Instant, sleep_until, timeout};
 use super::Context;
 use crate::sidecar::http::problem::ApiError;
 
-/// A request that looks at no more keys than this is no scan.
-const FREE_KEYS: usize = 256;
-/// The same for the entries of a queue or the keys of a lease, which take longer to show.
+/// Like [`limits::SCAN_FREE_KEYS`], for the entries of a queue or the keys of a lease, which take
+/// longer to show.
 const FREE_ENTRIES: usize = 64;
 /// A rule scans for one of so many parts of the time. That is elapsed time and not processor time,
 /// so scans get less of a member that is busy.
@@ -44,7 +43,9 @@ pub enum Extent<'a> {
 impl Extent<'_> {
     fn is_small(self, machine: &StateMachine) -> bool {
         match self {
-            Self::Keys(queries) => length_within(machine, queries, FREE_KEYS).is_some(),
+            Self::Keys(queries) => {
+                length_within(machine, queries, limits::SCAN_FREE_KEYS).is_some()
+            }
             Self::Queue(queue) => machine.queue_length(queue) <= FREE_ENTRIES,
             Self::Entries(count) => count <= FREE_ENTRIES,
             Self::Unknown => false,
