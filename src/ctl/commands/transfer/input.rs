@@ -77,7 +77,9 @@ fn check_beginning(bytes: &[u8], format: Format) -> Result<(), String> {
     let too_long_value = format!("a value is longer than {} bytes", limits::VALUE_BYTES_MAX);
     if matches!(format, Format::Env | Format::Properties) {
         let has_long_line = text.split(['\n', '\r']).any(|line| line.len() > WRITTEN_BYTES_MAX);
-        return if has_long_line { Err(too_long_value) } else { Ok(()) };
+        // Such a file may also hold JSON, with all its keys on one line.
+        let has_long_value = has_long_line && Extent::of(&text).scalar_bytes > WRITTEN_BYTES_MAX;
+        return if has_long_value { Err(too_long_value) } else { Ok(()) };
     }
 
     let extent = Extent::of(&text);
@@ -123,6 +125,17 @@ mod tests {
         ] {
             let (error, read) = refusal(start.as_bytes(), filler, format);
             assert!(error.contains(cause) && read == 16, "{error} after {read} MiB");
+        }
+    }
+
+    #[test]
+    #[ignore = "long: at the limits of size"]
+    fn long_json_on_one_line_may_have_any_file_name() {
+        let value = "v".repeat(1_000_000);
+        let entries = Vec::from_iter((0..17).map(|key| format!("\"{key}\":\"{value}\"")));
+        let json = format!("{{{}}}", entries.join(","));
+        for format in [Format::Env, Format::Properties, Format::Unknown] {
+            assert_eq!(read_from(json.as_bytes(), format).map(|it| it.len()), Ok(json.len()));
         }
     }
 
