@@ -21,6 +21,14 @@ released_cluster() {
     until_so 20 "all three vote" is 3 voters
 }
 
+# Makes web4 an agent with the released package and the released manual, which shows its output.
+add_released_agent() {
+    blank_machine web4
+    inside web4 dpkg -i /shared/released.deb >/dev/null 2>&1
+    git -C "$here/../.." archive 8f4fdd4 docs | tar --extract --directory="$RUN"
+    DOCS=$RUN/docs follow_page guides/agents.md 'Add an agent'
+}
+
 # Prints what changes if the package is unpacked, or if a unit is stopped, started or restarted.
 installation_of() {
     inside "$1" dpkg-query --show --showformat='${db:Status-Status} ${Version}\n' quorumd &&
@@ -153,9 +161,7 @@ released_cluster_units() {
 
 released_agent_units() {
     local MACHINES=web1
-    blank_machine web4
-    inside web4 dpkg -i /shared/released.deb >/dev/null 2>&1
-    MACHINES="web1 web2 web3" follow_page guides/agents.md 'Add an agent'
+    MACHINES="web1 web2 web3" add_released_agent
     MACHINES="web1 web4" worker_unit orders
     service_file orders 'units: [orders]'
     inside web1 systemctl start quorumd-service@orders
@@ -201,9 +207,7 @@ cluster_format() { json_of web1 'it["format"]' status; }
 
 released_format() {
     local name
-    blank_machine web4
-    inside web4 dpkg -i /shared/released.deb >/dev/null 2>&1
-    follow_page guides/agents.md 'Add an agent'
+    add_released_agent
     refuses web4 'the cluster has format 7'
     shown "a cluster with format 7 refuses the upgrade of its agent"
 
