@@ -97,13 +97,26 @@ impl RegisteredKey {
     }
 
     async fn refresh(&mut self) -> Result<(), Error> {
-        if let Some(lease) = self.lease {
-            let keepalive = Call::new(Method::POST, &format!("/v1/leases/{lease}/keepalive"));
-            match self.send_with_pid::<KeepaliveAnswer>(keepalive).await {
-                Err(error) if error.code() == Some(Code::LeaseNotFound) => self.lease = None,
-                renewed => _ = renewed?,
-            }
+        match renew(&self.client, self.lease).await {
+            Err(error) if error.code() == Some(Code::LeaseNotFound) => self.lease = None,
+            renewed => renewed?,
         }
+
+        // A member that is behind delays reads, but still renews leases.
+        let (client, lease, ttl) = (self.client.clone(), self.lease, self.ttl);
+        let renewals = async {
+            loop {
+                sleep(confirmation_interval(ttl)).await;
+                let _ = renew(&client, lease).await;
+            }
+        };
+        tokio::select! {
+            written = self.write_if_missing() => written,
+            never = renewals => never,
+        }
+    }
+
+    async fn write_if_missing(&mut self) -> Result<(), Error> {
         let is_missing = match self.client.get(&self.key).await {
             // A caller that may only write still learns that its lease has ended.
             Err(error) if error.code() == Some(Code::Forbidden) => self.lease != self.written_under,
@@ -120,7 +133,7 @@ impl RegisteredKey {
             let request =
                 GrantLeaseRequest { ttl: Some(DurationText(self.ttl)), ..Default::default() };
             let grant = Call::new(Method::POST, "/v1/leases").json(&request)?;
-            self.lease = Some(self.send_with_pid::<LeaseAnswer>(grant).await?.lease);
+            self.lease = Some(send_with_pid::<LeaseAnswer>(&self.client, grant).await?.lease);
         }
         let options = PutOptions { condition, lease: self.lease, ..PutOptions::default() };
         self.client.put_with(&self.key, self.value.clone(), &options).await?;
@@ -128,20 +141,56 @@ impl RegisteredKey {
         Ok(())
     }
 
-    /// A sidecar of 0.7.0 refuses `pid`. The key then lasts for its TTL after an exit.
-    async fn send_with_pid<T: DeserializeOwned>(&self, call: Call) -> Result<T, Error> {
-        match self.client.json(&call.clone().query("pid", "self")).await {
-            Err(error) if error.code() == Some(Code::InvalidRequest) => {}
-            response => return response,
-        }
-        self.client.json(&call).await
-    }
-
     async fn revoke(&self) -> Result<(), Error> {
         let Some(lease) = self.lease else { return Ok(()) };
         match self.client.revoke_lease(lease, &WriteOptions::default()).await {
             Err(error) if error.code() != Some(Code::LeaseNotFound) => Err(error),
             _ => Ok(()),
+        }
+    }
+}
+
+async fn renew(client: &Client, lease: Option<HexId>) -> Result<(), Error> {
+    let Some(lease) = lease else { return Ok(()) };
+    let keepalive = Call::new(Method::POST, &format!("/v1/leases/{lease}/keepalive"));
+    send_with_pid::<KeepaliveAnswer>(client, keepalive).await.map(drop)
+}
+
+/// A sidecar of 0.7.0 refuses `pid`. The key then lasts for its TTL after an exit.
+async fn send_with_pid<T: DeserializeOwned>(client: &Client, call: Call) -> Result<T, Error> {
+    match client.json(&call.clone().query("pid", "self")).await {
+        Err(error) if error.code() == Some(Code::InvalidRequest) => {}
+        response => return response,
+    }
+    client.json(&call).await
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon, lease_granted};
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_lease_is_renewed_while_a_read_waits() {
+        let (sender, mut methods) = mpsc::unbounded_channel();
+        let daemon = ScriptedDaemon::start(move |seen| {
+            let _ = sender.send(seen.method.clone());
+            let written =
+                r#"{"key":"key","revision":7,"create_revision":7,"mod_revision":7,"version":1}"#;
+            match seen.method.as_str() {
+                "GET" => Reply::Silence,
+                "PUT" => Reply::json(201, written),
+                _ => lease_granted(),
+            }
+        });
+        let client = Client::new(&daemon.socket);
+        let _registration = client.register("key", "", Duration::from_secs(1)).await.unwrap();
+
+        // The grant, the write, the first renewal and the read come first.
+        for expected in ["POST", "PUT", "POST", "GET", "POST", "POST"] {
+            assert_eq!(methods.recv().await.unwrap(), expected);
         }
     }
 }
