@@ -214,8 +214,10 @@ groups:
         expr: >-
           count by (job) (max by (job, kind, service)
           (quorumd_service_problem{problem="unreachable"} and on (job, instance) quorumd_ready == 1)
-          and max by (job, kind, service)
-          (quorumd_service_problem{problem="unreachable"} offset 4m))
+          and on (job, kind, service) quorumd_service_problem{problem="unreachable"} offset 1m
+          and on (job, kind, service) quorumd_service_problem{problem="unreachable"} offset 2m
+          and on (job, kind, service) quorumd_service_problem{problem="unreachable"} offset 3m
+          and on (job, kind, service) quorumd_service_problem{problem="unreachable"} offset 4m)
         for: 1m
         labels: {severity: ticket}
         annotations:

@@ -387,6 +387,18 @@ tests:
               summary: Agents cannot connect, because their tokens name another CA
               runbook: docs/troubleshooting.md#quorumdagentcaoutdated
 
+  - name: a rollout kills two leaders of one service, four minutes apart
+    interval: 15s
+    input_series:
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: 1+0x40
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="a",problem="unreachable"}'
+        values: 1+0x5 stale _x9 1+0x5 stale
+    promql_expr_test:
+      - expr: count by (alertname) (last_over_time(ALERTS{alertstate="firing"}[1h]))
+        eval_time: 10m
+        exp_samples: []
+
   - name: a rollout kills one leader after the other, and later two holders stay unreachable
     interval: 15s
     input_series:
