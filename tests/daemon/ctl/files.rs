@@ -130,6 +130,26 @@ fn a_key_reaches_its_file_on_every_host() {
     assert!(path.exists());
 }
 
+#[test]
+fn the_files_of_a_dead_host_are_unknown_on_the_leader_and_on_a_follower() {
+    let mut cluster = start(3, ONE);
+    cluster.nodes[0].put("app/one", "content");
+    let _service = Service::start(&cluster.nodes[2]);
+    let until_listed = |cluster: &Cluster, state: &str| {
+        for node in &cluster.nodes[..2] {
+            wait_until(&format!("{} lists the files as {state}", node.name), || {
+                (node.get("/v1/services").json()["services"][0]["state"] == state).then_some(())
+            });
+        }
+    };
+
+    until_listed(&cluster, "ok");
+    cluster.nodes[2].kill();
+    until_listed(&cluster, "unknown");
+    cluster.restart_node(2);
+    until_listed(&cluster, "ok");
+}
+
 /// The check refuses a content with "bad". The reload command leaves a line each time.
 const CHECKED: &str = "\
 files_directories: [HOME/out]

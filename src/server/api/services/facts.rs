@@ -24,7 +24,7 @@ use super::{applications, behind, rule_records, standby};
 use crate::api::context::marks::mark_of;
 use crate::api::context::views::{node_name, past_holders};
 use crate::node::handle::agent_names::agent_name;
-use crate::node::{Clock, Node, NodeStatus};
+use crate::node::{Clock, ConcernKind, Node, NodeStatus};
 
 /// What is known about the hosts, whatever they run.
 #[derive(Debug, Default)]
@@ -37,6 +37,8 @@ pub(super) struct Hosts {
     pub(super) rebooting: BTreeSet<String>,
     /// The hosts that have stopped applying changes, and why.
     pub(super) behind: BTreeMap<String, String>,
+    /// The hosts that do not respond to the leader.
+    pub(super) silent: BTreeSet<String>,
 }
 
 /// What is known about one service.
@@ -256,6 +258,15 @@ impl Entry {
     }
 }
 
+/// Returns the members that the leader finds silent, also on a host that only has its report.
+fn silent_hosts(node: &Node, status: &NodeStatus) -> BTreeSet<String> {
+    let mut reports = node.received_concerns(status.replica.term);
+    let relayed = status.replica.leader.and_then(|leader| reports.remove(&leader));
+    let relayed = relayed.into_iter().flatten().filter(|it| it.kind == ConcernKind::Silent);
+    let observed = status.silences().map(|(member, _)| member.name.clone());
+    observed.chain(relayed.map(|it| it.member)).collect()
+}
+
 /// Returns all services on which a member reports, ordered by kind and name.
 pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
     let rebooting = RebootReport::of(node).rebooting().map(str::to_owned).collect();
@@ -274,6 +285,7 @@ pub(super) fn collect(node: &Node) -> (Hosts, Vec<Entry>) {
         drained,
         rebooting,
         behind: behind::hosts(&records),
+        silent: silent_hosts(node, &status),
     };
 
     let mut marked: BTreeMap<ServiceId, Vec<String>> = BTreeMap::new();

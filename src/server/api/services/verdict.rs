@@ -110,7 +110,18 @@ fn judge_files(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
         if let Some(reason) = hosts.behind.get(&candidate.host) {
             candidate.state = CandidateState::Unfit;
             candidate.detail.clone_from(reason);
+        } else if candidate.state != CandidateState::Unfit && hosts.silent.contains(&candidate.host)
+        {
+            candidate.state = CandidateState::Unknown;
+            "it does not respond, so its files may be outdated".clone_into(&mut candidate.detail);
         }
+    }
+
+    // This is no problem of the files: a silent member has its own.
+    let unknown = in_states(view, &[CandidateState::Unknown]);
+    if !unknown.is_empty() {
+        view.note = Some(reasons(&unknown));
+        view.state = ServiceState::Unknown;
     }
 
     let failed = in_states(view, &[CandidateState::Unfit]);
@@ -334,6 +345,8 @@ fn stuck(host: &str, entry: &Entry, now_ms: u64) -> Option<String> {
         }
         // A second candidate on the same host overwrites the holder's report.
         _ if entry.waiters.iter().any(|waiter| waiter == host) => return None,
+        // The waiters do not include those of an unreachable host.
+        _ if entry.unreachable.iter().any(|(holder, _)| holder == host) => return None,
         _ => (SILENT_MS, format!("{host} has acquired it, but does not report that it runs")),
     };
     (unchanged_ms > limit_ms).then_some(text)
@@ -493,7 +506,9 @@ fn reasons(hosts: &[&CandidateView]) -> String {
             format!("no copy of the application is calling on {host}")
         }
         CandidateState::Absent => format!("{host} or its supervisor is down"),
-        CandidateState::Following | CandidateState::Unfit => format!("{host}: {detail}"),
+        CandidateState::Following | CandidateState::Unfit | CandidateState::Unknown => {
+            format!("{host}: {detail}")
+        }
         _ => match failure {
             Some(failure) => format!("{host}: {}", failure.detail),
             None => format!("{host}: {state}"),

@@ -15,7 +15,7 @@ const NOW_MS: u64 = 100_000_000;
 /// reboot), `removed`, `failed` (a minute ago), `old` (an hour, instead of a second), `late`,
 /// `stuck` (in a stop), `broken`, `behind`, `silent` (without a report), `new` (as a holder),
 /// `program` (instead of a supervisor), `edited`, `future` (by a day), `fenced`,
-/// `unreachable`, and `=UNITS` for its file.
+/// `unreachable`, `dead`, and `=UNITS` for its file.
 fn judged(id: &str, reports: &str) -> ServiceView {
     let mut entry = Entry::new(ServiceId::parse(id).unwrap(), Vec::new());
     entry.holder_reports = id.starts_with("service/") && !reports.contains("program");
@@ -67,6 +67,7 @@ fn judged(id: &str, reports: &str) -> ServiceView {
         entry.unmanaged_since_ms = host_if("forgotten").map(|_| NOW_MS - 90_000_000);
         hosts.is_outdated |= words.contains(&"leaderless");
         hosts.behind.extend(host_if("behind").map(|host| (host, "why".to_owned())));
+        hosts.silent.extend(host_if("dead"));
         hosts.drained.hosts.extend(host_if("drained").map(|host| (host, 0)));
         hosts.rebooting.extend(host_if("slot"));
         hosts.members.extend(host_if("removed").is_none().then(|| host.to_owned()));
@@ -235,6 +236,8 @@ fn the_last_run_of_a_job_counts() {
 fn files_must_be_up_to_date_on_every_member() {
     assert_eq!(verdict("files/files", "unfit, standby"), "failed failed!");
     assert_eq!(verdict("files/files", "unfit removed, standby"), "ok");
+    assert_eq!(verdict("files/files", "standby dead, standby"), "unknown");
+    assert_eq!(verdict("files/files", "standby dead, unfit"), "failed failed!");
 }
 
 #[test]
@@ -254,6 +257,7 @@ fn an_unreachable_holder_is_neither_running_nor_an_outage() {
     for (id, reports, wanted) in [
         ("service/db", "running holds unreachable, standby waits", "unknown unreachable!"),
         ("service/db", "starting holds unreachable, standby waits", "unknown unreachable!"),
+        ("service/db", "standby holds unreachable old, standby waits", "unknown unreachable!"),
         ("service/db", "running holds unreachable, unfit", "unknown unreachable!"),
         ("service/db", "stopping holds unreachable stuck, standby waits", "stopping down!"),
         ("service/db", "running holds unreachable leaderless", "unknown"),
