@@ -131,6 +131,9 @@ impl Replica {
                 LeaseChange::Began(id) => {
                     let Some(lease) = view.machine.lease(id) else { continue };
                     self.leases.times.begin(lease, now);
+                    if view.promises.end_if_shortened(lease) {
+                        self.published.promises.push(id);
+                    }
                     if let Some(expiry) = &mut self.expiry {
                         expiry.schedule(id, now + lease.ttl);
                     }

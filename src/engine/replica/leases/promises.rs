@@ -336,6 +336,13 @@ impl Promises {
         true
     }
 
+    /// Removes the deadline of an unbound lease that a claim has shortened since its renewal here,
+    /// perhaps through another member. Returns true if there was one.
+    pub(crate) fn end_if_shortened(&mut self, lease: &Lease) -> bool {
+        let deadline = self.deadlines.get(&lease.id);
+        deadline.is_some_and(|it| !it.is_bound() && it.ttl > lease.ttl) && self.end(lease.id)
+    }
+
     /// Updates the state of all leases to `now`. Returns the leases whose state changed.
     pub(crate) fn advance(&mut self, now: Instant) -> Vec<LeaseId> {
         let mut changed = Vec::new();

@@ -9,7 +9,9 @@ use super::step_terms::Step;
 use super::steps::{Handover, StepAction, StepRequest, Steps, Worker};
 use crate::replica::Options;
 use crate::replica::tests::cluster::{Cluster, lock, put};
-use crate::state::{Candidacy, Condition, EpochStart, Holder, Operation, Outcome, Refusal, check};
+use crate::state::{
+    Candidacy, Claim, Condition, EpochStart, Holder, Operation, Outcome, Refusal, check,
+};
 use crate::wire::FORMAT;
 
 const TIMEOUT: Span = Span::from_secs(5);
@@ -349,6 +351,27 @@ fn a_delete_does_not_end_a_step_that_was_requested_later() {
     let candidate = view.machine.candidates(host.node).next().unwrap();
     assert_eq!(host.steps.leave(&candidate, arrived), None);
     assert!(host.steps.leave(&candidate, host.cluster.now).is_some());
+}
+
+/// An agent shortens a lease through the member that it uses at that time.
+#[test]
+fn a_lease_that_another_member_shortens_loses_its_long_deadline() {
+    let mut host = Host::new();
+    let token = host.request("a", 60).unwrap();
+    let (lease, ttl) = (host.lease("a"), Span::from_secs(2));
+    assert!(host.cluster.promise(host.node, lease).unwrap().valid_for > ttl);
+
+    let generation =
+        host.cluster.replicas[&host.node].view().machine.lease(lease).unwrap().generation;
+    let queue = candidacy("a", 1).queue();
+    let claim = Claim { queue, token, generation, ttl, owner: None, bounds: None };
+    let other = host.cluster.node_other_than(host.node);
+    host.cluster.submit(other, Operation::Claim(claim), TIMEOUT);
+    host.pass(1);
+
+    assert_eq!(host.lease_ttl("a"), ttl);
+    assert_eq!(host.cluster.promise(host.node, lease), None);
+    assert!(host.cluster.promise(other, lease).unwrap().valid_for < ttl);
 }
 
 #[test]

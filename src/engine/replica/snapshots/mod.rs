@@ -273,7 +273,7 @@ impl Replica {
         self.actions.push(Action::Snapshot(SnapshotJob::Free(Box::new(former))));
     }
 
-    /// Handles the leases that began or ended in entries that this node never applied.
+    /// Handles the leases that began, changed or ended in entries that this node never applied.
     fn leases_replaced(&mut self, now: Instant, former: &StateMachine) {
         let shared = self.shared_view();
         let mut view = write_lock(&shared);
@@ -290,6 +290,9 @@ impl Replica {
             let is_own = (lease.node, lease.boot) == own;
             if lease.bind == Bind::Node && is_own {
                 host = Some(lease.id);
+            }
+            if promises.end_if_shortened(lease) {
+                self.published.promises.push(lease.id);
             }
             if !before.contains(&lease.id) {
                 self.published.leases.push(LeaseChange::Began(lease.id));
