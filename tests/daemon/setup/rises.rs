@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::join::hosts::Hosts;
-use crate::support::harness::{Node, wait_until};
+use crate::support::harness::{Node, Process, quorumctl, wait_until};
 use crate::support::http::{STREAM, Stream, ask, post, try_ask};
 
 fn token(node: &Node, target: &str) -> u64 {
@@ -190,6 +190,29 @@ fn waiting_candidates_and_timed_locks_get_tokens_above_the_lost_ones() {
     release(&nodes[0], "t", held);
     let granted = timed(&nodes[0]).join().unwrap().unwrap().expect(200).json();
     assert!(granted["token"].as_u64() > Some(issued), "{granted}");
+}
+
+/// A takeover removes an entry with such a token at once, so no work may run under it.
+#[test]
+fn a_waiting_command_never_runs_under_its_token_from_before_a_rise() {
+    let mut hosts = Hosts::init(&[]);
+    let learner = hosts.join_new_host("app", false);
+    let nodes = &mut hosts.nodes;
+    let held = token(&nodes[0], "/v1/locks/l?for=1h");
+
+    let log = nodes[learner].home.join("tokens");
+    let mut command = quorumctl(&nodes[learner].socket);
+    command.args(["lock", "l", "--ttl", "1h", "--", "sh", "-c", "echo $QUORUMD_TOKEN >>\"$0\""]);
+    let mut waiter = Process::spawn(command.arg(&log));
+    wait_until("it waits", || nodes[0].get("/v1/locks/l").json()["waiters"][0]["token"].as_u64());
+
+    nodes[0].kill();
+    start(&mut nodes[..1]);
+    let (risen, _) = version(&nodes[0]);
+    release(&nodes[0], "l", held);
+    assert!(waiter.until_ended().success());
+    let used: u64 = fs::read_to_string(log).unwrap().trim().parse().unwrap();
+    assert!(used > risen, "{used} is from before {risen}");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorumd_base::{LeaseId, Priority, Span, Token};
 use quorumd_client::{BootInstant, Condition, HexId, HoldState, Loss, Place, StopCause};
-use quorumd_engine::replica::{self, RequestError, Submitter, Ticket};
+use quorumd_engine::replica::{self, Reporting, RequestError, Standing, Submitter, Ticket, Waiter};
 use quorumd_engine::state::{Acquire, QueueEntry, QueueKind, QueueName};
 use quorumd_engine::state::{Bind, Holder, Mode, NewLease, Operation, Outcome, WaitPolicy};
 use quorumd_supervisor::Event;
@@ -26,8 +26,10 @@ pub(super) struct Client {
     pub(super) wants_lock: bool,
     pub(super) lease: Option<LeaseId>,
     pub(super) token: Option<Token>,
-    /// True once the supervisor has seen that it is first in the queue.
-    pub(super) is_first: bool,
+    /// The last token that the daemon has found too low for a new holder.
+    low_token: Option<Token>,
+    /// True once the daemon has seen that the turn of the queue entry has come.
+    is_first: bool,
     /// True once a renewal has confirmed that.
     pub(super) is_held: bool,
     /// Set by each renewal.
@@ -77,6 +79,39 @@ impl Cluster {
         Some((QueueEntries { holders, waiters }, HexId(own.get())))
     }
 
+    /// Returns the waiting request of a host, and what the code of its daemon says about it.
+    fn waiting_request(&self, node: usize) -> Option<(Waiter, Standing)> {
+        let host = &self.supervisors.hosts[&node];
+        let Lock { queue, mode, .. } = self.work_lock(host.service.name);
+        let (lease, token) = (host.client.lease?, host.client.token?);
+        let waiter =
+            Waiter { queue, lease, mode, token, deadline: None, reporting: Reporting::Once };
+
+        let view = read(&self.nodes[node].process.as_ref()?.view);
+        let standing = waiter.standing(&view, self.nodes[node].clock.instant(self.now));
+        Some((waiter, standing))
+    }
+
+    /// Sends the next request at once if the turn of a host has come. A renewal must confirm the
+    /// lock, and a token from before a rise must be replaced first.
+    pub(super) fn notice_turn(&mut self, node: usize) {
+        let Some((waiter, standing)) = self.waiting_request(node) else { return };
+        let now = self.now;
+        let host = self.host(node);
+        let is_new = match standing {
+            Standing::Held(_) | Standing::NeedsRenewal => {
+                !std::mem::replace(&mut host.client.is_first, true)
+            }
+            Standing::NeedsNewToken => {
+                host.client.low_token.replace(waiter.token) != Some(waiter.token)
+            }
+            _ => false,
+        };
+        if is_new {
+            host.supervisor.renew_at = Some(now);
+        }
+    }
+
     /// Requests a lease, then the lock, and from then on renews the lease.
     pub(super) fn send_next_request(&mut self, node: usize, role: Role) {
         let host = &self.supervisors.hosts[&node];
@@ -99,6 +134,8 @@ impl Cluster {
                 *value = host.service.claim().to_value("host").into();
             }
             self.request(node, role, Call::Submit(acquire));
+        } else if let Some((waiter, Standing::NeedsNewToken)) = self.waiting_request(node) {
+            self.request(node, role, Call::Submit(waiter.requeue()));
         }
         self.request(node, role, Call::Keepalive(lease));
     }
@@ -175,7 +212,7 @@ impl Cluster {
         let mut state = None;
         match *result {
             Ok(Outcome::Granted { lease, .. }) => client.lease = client.lease.or(Some(lease)),
-            Ok(Outcome::Acquired { token, .. }) => client.token = Some(token),
+            Ok(Outcome::Acquired { token, .. }) => client.token = client.token.max(Some(token)),
             Ok(Outcome::Done { .. }) if request.is_keepalive => {
                 client.is_held |= request.was_first;
                 client.was_renewed = true;

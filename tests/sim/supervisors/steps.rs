@@ -109,16 +109,8 @@ impl Cluster {
     }
 
     fn await_turn(&mut self, node: usize) -> Option<Input> {
-        let now = self.now;
         let (entries, own) = self.queue_entries(node)?;
-        let host = self.host(node);
-
-        // A renewal must confirm the lock.
-        let is_first = entries.holders.iter().any(|holder| holder.lease == own);
-        if is_first && host.client.token.is_some() && !host.client.is_first {
-            host.client.is_first = true;
-            host.supervisor.renew_at = Some(now);
-        }
+        self.notice_turn(node);
         better_behind(&entries, own).map(|_| Input::Declined)
     }
 
