@@ -169,6 +169,14 @@ fn a_late_acknowledgement_keeps_the_log_after_a_snapshot() {
     }
 }
 
+/// In this run, another jump reaches a restarted leader before its own rise is in the log.
+#[test]
+fn the_rise_of_a_leader_precedes_all_other_commands() {
+    if let Err(failure) = many::run_plan(&run::Plan::leaning(Lean::Rollbacks, 973_144_781_483)) {
+        many::fail(failure);
+    }
+}
+
 /// Too few of the fixed seeds have this lean to exercise the supervisor.
 #[test]
 fn supervisors_start_work() {

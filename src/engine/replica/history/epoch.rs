@@ -18,7 +18,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Feature, Index, NodeId, Rng, Span, WallMillis, log, mutant};
+use quorumd_base::{Feature, Index, NodeId, RequestId, Rng, Span, WallMillis, log, mutant};
 
 use crate::replica::{Now, Replica};
 use crate::state::{EpochStart, Operation};
@@ -41,8 +41,8 @@ pub(crate) enum NewEpoch {
     Settled,
     /// One may be needed. The state must first have all entries of earlier terms.
     Undecided,
-    /// The command waits to be appended.
-    Submitted,
+    /// The command of this request waits to be appended.
+    Submitted(RequestId),
     /// The command is at this index.
     Appended(Index),
     /// The voters have restarted at this time, in a format without rises. Requests go on, and the
@@ -123,8 +123,7 @@ impl Replica {
                     "the voters may have been restored from snapshots, so revisions and fencing \
                      tokens jump ahead"
                 );
-                self.new_epoch = NewEpoch::Submitted;
-                self.requests.submit_own(jump, now.instant);
+                self.submit_new_epoch(jump, now);
             }
             (None, Some(restart)) if self.has_rises() => self.rise(restart, now),
             (None, Some(restart)) => self.new_epoch = NewEpoch::AwaitsFormat(restart),
@@ -138,9 +137,13 @@ impl Replica {
         let revision = EpochStart::revision_at(restart);
         if revision > self.view().machine.revision() {
             log::info!(%revision, "the voters have started, so the revision rises to the clock");
-            self.new_epoch = NewEpoch::Submitted;
-            self.requests.submit_own(Operation::Rise { revision }, now.instant);
+            self.submit_new_epoch(Operation::Rise { revision }, now);
         }
+    }
+
+    fn submit_new_epoch(&mut self, operation: Operation, now: Now) {
+        self.new_epoch = NewEpoch::Submitted(self.requests.next_id());
+        self.requests.submit_own(operation, now.instant);
     }
 
     /// Returns the jump that is needed, which goes at least as far as a rise at `restart`.

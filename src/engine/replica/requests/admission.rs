@@ -248,13 +248,9 @@ impl Admission {
         &self.accepted
     }
 
-    /// Moves an accepted jump or rise ahead of all other commands. Returns false if there is none.
-    pub(crate) fn put_new_epoch_first(&mut self) -> bool {
-        let starts_epoch = |accepted: &Accepted| {
-            let command = decode_command(&accepted.command);
-            command.is_ok_and(|it| it.operation.raises_numbers())
-        };
-        let found = self.accepted.iter().position(starts_epoch);
+    /// Moves a request ahead of all other commands. Returns false if it is not accepted yet.
+    pub(crate) fn put_first(&mut self, request: RequestId) -> bool {
+        let found = self.accepted.iter().position(|accepted| accepted.request == request);
         found.inspect(|&position| self.accepted[..=position].rotate_right(1)).is_some()
     }
 

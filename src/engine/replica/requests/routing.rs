@@ -270,7 +270,7 @@ impl Replica {
         }
         let is_held_back = match self.new_epoch {
             NewEpoch::Undecided | NewEpoch::Appended(_) => true,
-            NewEpoch::Submitted => !self.admission.put_new_epoch_first(),
+            NewEpoch::Submitted(request) => !self.admission.put_first(request),
             NewEpoch::Settled | NewEpoch::AwaitsFormat(_) => false,
         };
         if is_held_back {
@@ -293,7 +293,7 @@ impl Replica {
                     }
                 }
                 self.admission.appended(now.instant);
-                if self.new_epoch == NewEpoch::Submitted {
+                if matches!(self.new_epoch, NewEpoch::Submitted(_)) {
                     self.new_epoch = NewEpoch::Appended(proposed.first);
                 }
             }
