@@ -193,9 +193,11 @@ impl LockOrder {
     }
 
     fn follow_claims(&mut self, command: &Command, applied: &Applied) {
-        let Outcome::Acquired { token, ahead, .. } = applied.outcome else { return };
+        let Outcome::Acquired { lease, token, ahead, .. } = applied.outcome else { return };
+        // A candidate with a token from before a restore is first, but its lease gets no time.
+        let has_time = applied.leases.contains(&LeaseChange::Began(lease));
         match command.operation {
-            Operation::Claim(_) | Operation::Lead(_) if ahead == 0 => {
+            Operation::Claim(_) | Operation::Lead(_) if ahead == 0 && has_time => {
                 self.unclaimed.remove(&token);
             }
             Operation::AcquireTimed { .. } | Operation::Lead(_)
