@@ -181,10 +181,10 @@ manual_copies() {
     is green 'ctl get app/color'
     power_off web8
 
-    ctl put app/color blue >/dev/null
     let_copies_reach_web3
     follow_page operations/recovery.md 'A copy has reached a member'
     prints '"value":"red"' inside web3 cat /home/web3-keys.json
+    follow_page operations/recovery.md 'Raise the tokens'
 }
 
 # Makes web3 follow copies of web1 and web2, and then meet the originals again.
@@ -192,8 +192,8 @@ let_copies_reach_web3() {
     local name
     stop_daemon web3
     # The copies must have all that web3 has applied, or it would stop serving instead.
-    ctl put app/size large >/dev/null
-    is large 'inside web2 quorumctl get app/size'
+    ctl put app/color blue >/dev/null
+    is blue 'inside web2 quorumctl get app/color'
     copy_volumes web1 web2
     for name in web6 web7; do
         cp -a "$RUN/web1/etc/cluster.secret" "$RUN/$name/etc"
