@@ -147,7 +147,7 @@ fn page(view: &LockView) -> String {
     let mut lines = vec![format!("{}{slots}", escaped(&view.name))];
     lines.extend(view.holders.iter().map(|it| entry_lines("held", &line(it), it)));
     lines.extend(view.waiters.iter().map(|it| entry_lines("waiting", &line(it), it)));
-    if view.holders.is_empty() {
+    if view.holders.is_empty() && view.waiters.is_empty() {
         lines.push("  free".to_owned());
     }
     lines.join("\n")

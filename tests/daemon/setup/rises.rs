@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::join::hosts::Hosts;
 use crate::support::harness::{Node, Process, quorumctl, wait_until};
@@ -138,6 +138,11 @@ fn restart_and_roll_back(voters: usize, restarts: usize) {
     holders.iter().for_each(|it| it.assert_undisturbed(nodes));
 
     release(&nodes[0], "old", held.as_u64().unwrap());
+    let listed = nodes[0].get("/v1/locks/old").expect(200).json();
+    assert_eq!(listed["holders"], json!([]), "the waiter has only its old token");
+    assert_eq!(listed["waiters"].as_array().unwrap().len(), 1, "{listed}");
+    let refusal = post(&nodes[0].socket, "/v1/locks/old?for=1s&wait=0s", "").expect(409).json();
+    assert_eq!(refusal["holders"], json!([]), "{refusal}");
     let next = post(&nodes[0].socket, "/v1/locks/old", &waiter).expect(200).json();
     assert!(next["token"].as_u64() > Some(issued), "{next}");
 

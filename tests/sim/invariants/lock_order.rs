@@ -17,8 +17,8 @@ use bytes::Bytes;
 use quorumd_base::{Feature, LeaseId, Revision, Token};
 use quorumd_engine::raft::Entry;
 use quorumd_engine::state::{
-    Applied, Command, EventKind, LeaseChange, Operation, Outcome, QueueKind, QueueName, Record,
-    Refusal, StateMachine, queue_prefix,
+    Applied, Command, EventKind, Lease, LeaseChange, Operation, Outcome, QueueKind, QueueName,
+    Record, Refusal, StateMachine, queue_prefix,
 };
 
 /// All entries in all queues.
@@ -88,6 +88,12 @@ impl Queue {
     }
 }
 
+/// Returns true if the token is from before the last rise, or from an earlier epoch.
+fn is_too_low(token: Token, risen_to: Revision, machine: &StateMachine) -> bool {
+    Feature::RequeuedWaiters.is_in(machine.format())
+        && (token.get() <= risen_to.get() || machine.is_outdated(token))
+}
+
 fn is_place(key: &[u8]) -> bool {
     [&b"_locks/"[..], b"_elections/", b"_barriers/"].iter().any(|prefix| key.starts_with(prefix))
 }
@@ -108,7 +114,7 @@ impl LockOrder {
     ) {
         self.check_expiry(entry, command, applied);
         self.check_fence(entry, command, applied);
-        self.follow_claims(command, applied);
+        self.follow_claims(command, applied, machine);
         let joined = match &command.operation {
             Operation::Acquire(acquire) | Operation::AcquireTimed { acquire, .. } => {
                 Some((queue_prefix(&acquire.queue), acquire.slots))
@@ -161,10 +167,7 @@ impl LockOrder {
         {
             self.risen_to = revision;
         }
-        let is_too_low = |token: &Token| {
-            Feature::RequeuedWaiters.is_in(machine.format())
-                && (token.get() <= self.risen_to.get() || machine.is_outdated(*token))
-        };
+        let is_too_low = |token: &Token| is_too_low(*token, self.risen_to, machine);
         for name in applied.queues.iter().filter(|name| name.kind != QueueKind::Barrier) {
             let Some(queue) = self.queues.get_mut(&queue_prefix(name)) else { continue };
             let (holders, waiters): (BTreeSet<_>, _) = (queue.places.iter().map(|it| it.token))
@@ -192,12 +195,13 @@ impl LockOrder {
         );
     }
 
-    fn follow_claims(&mut self, command: &Command, applied: &Applied) {
+    fn follow_claims(&mut self, command: &Command, applied: &Applied, machine: &StateMachine) {
         let Outcome::Acquired { lease, token, ahead, .. } = applied.outcome else { return };
-        // A candidate with a token from before a restore is first, but its lease gets no time.
-        let has_time = applied.leases.contains(&LeaseChange::Began(lease));
+        // Nothing is granted with a token that is too low, or after an operator's takeover.
+        let may_be_granted = !is_too_low(token, self.risen_to, machine)
+            && !machine.lease(lease).is_some_and(Lease::is_taken_over);
         match command.operation {
-            Operation::Claim(_) | Operation::Lead(_) if ahead == 0 && has_time => {
+            Operation::Claim(_) | Operation::Lead(_) if ahead == 0 && may_be_granted => {
                 self.unclaimed.remove(&token);
             }
             Operation::AcquireTimed { .. } | Operation::Lead(_)

@@ -18,6 +18,7 @@ pub(super) mod claim;
 pub(super) mod entry_key;
 pub(super) mod fence;
 pub(super) mod history;
+mod listing;
 pub(super) mod maintenance;
 pub(super) mod owner;
 mod renewal;
@@ -97,12 +98,13 @@ impl Queue {
     /// Adds a queue entry in order of its token.
     pub(super) fn enter(&mut self, entry: EntryRecord) {
         self.released += usize::from(entry.released.is_some());
-        match self.entries.binary_search(&entry) {
-            Ok(_) => panic!("{entry:?} is already in the queue"),
-            // Nearly always the end. A restore adds queue entries in order of their leases.
-            Err(rank) => self.entries.insert(rank, entry),
-        }
-        self.count_shared_at_head();
+        // Nearly always the end. A restore adds queue entries in order of their leases.
+        let Err(rank) = self.entries.binary_search(&entry) else {
+            panic!("{entry:?} is already in the queue")
+        };
+        self.entries.insert(rank, entry);
+        self.shared_at_head = self.shared_at_head.min(rank);
+        self.extend_shared_at_head();
     }
 
     /// Replaces a queue entry by its next version, which has the same rank.
@@ -125,7 +127,8 @@ impl Queue {
 
         self.entries.remove(rank);
         self.released -= usize::from(entry.released.is_some());
-        self.count_shared_at_head();
+        self.shared_at_head -= usize::from(rank < self.shared_at_head);
+        self.extend_shared_at_head();
 
         // The holders that stay are still at the head, so the new holders follow them.
         let stayed = holders_before - usize::from(rank < holders_before);
@@ -143,9 +146,10 @@ impl Queue {
         }
     }
 
-    fn count_shared_at_head(&mut self) {
-        let shared = self.entries.iter().take_while(|entry| entry.mode == Mode::Shared);
-        self.shared_at_head = shared.count();
+    /// Adds the shared entries that follow those which are counted already.
+    fn extend_shared_at_head(&mut self) {
+        let following = self.entries.range(self.shared_at_head..);
+        self.shared_at_head += following.take_while(|entry| entry.mode == Mode::Shared).count();
     }
 
     /// Returns the number of entries before the entry with this token, if that entry exists.
@@ -591,6 +595,7 @@ impl StateMachine {
     }
 
     /// Returns the holders and waiters of a lock, election or barrier. `None` if it has no entries.
+    /// Late holders count as holders here, but not in [`listed_queue`](Self::listed_queue).
     pub fn queue(&self, name: &QueueName) -> Option<QueueView> {
         let queue = self.queues.get(name)?;
         let holders = self.entries(&queue.holders());
@@ -602,23 +607,6 @@ impl StateMachine {
     /// Unlike [`queue`](Self::queue), this does not look at all that wait.
     pub fn holders(&self, name: &QueueName) -> Vec<QueueEntry> {
         self.queues.get(name).map(|queue| self.entries(&queue.holders())).unwrap_or_default()
-    }
-
-    /// Returns the oldest holders of a lock or an election, at most `limit`.
-    pub fn first_holders(&self, name: &QueueName, limit: usize) -> Vec<QueueEntry> {
-        let Some(queue) = self.queues.get(name) else { return Vec::new() };
-        self.entries(&Vec::from_iter(queue.entries.iter().take(queue.holder_count().min(limit))))
-    }
-
-    /// Returns the number of holders of a lock or an election.
-    pub fn holder_count(&self, name: &QueueName) -> usize {
-        self.queues.get(name).map_or(0, |queue| queue.holder_count().min(queue.len()))
-    }
-
-    /// Returns the number of queue entries that were neither granted nor released.
-    pub fn waiter_count(&self, name: &QueueName) -> usize {
-        let unreleased = self.queues.get(name).map_or(0, |queue| queue.len() - queue.released);
-        unreleased - self.holder_count(name)
     }
 
     /// Returns the names of all queues of a kind that have entries, in byte order.
@@ -634,16 +622,13 @@ impl StateMachine {
     }
 
     fn entries(&self, records: &[&EntryRecord]) -> Vec<QueueEntry> {
-        let with_value = |entry: &&EntryRecord| {
-            let (_, content) = self.keys.content(&entry.key).expect("a place is a key that exists");
-            QueueEntry {
-                token: entry.token,
-                lease: entry.lease,
-                mode: entry.mode,
-                value: content.value.clone(),
-            }
-        };
-        records.iter().map(with_value).collect()
+        records.iter().map(|record| self.entry(record)).collect()
+    }
+
+    fn entry(&self, record: &EntryRecord) -> QueueEntry {
+        let &EntryRecord { token, lease, mode, ref key, .. } = record;
+        let (_, content) = self.keys.content(key).expect("a place is a key that exists");
+        QueueEntry { token, lease, mode, value: content.value.clone() }
     }
 }
 

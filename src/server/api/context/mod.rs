@@ -237,17 +237,15 @@ impl Context {
     /// Returns the outcome, or an error if the state machine refused the operation.
     pub fn accepted_outcome(&self, outcome: Outcome) -> Result<Outcome, ApiError> {
         match outcome {
-            Outcome::Refused(refusal) => {
-                let status = self.node.status();
-                let holders = match &refusal {
-                    quorumd_engine::state::Refusal::LockHeld { holders } => {
-                        let view = self.node.view();
-                        let place = |entry| entry_view(&view, &status, QueueKind::Lock, entry);
-                        holders.iter().take(limits::NAMED_HOLDERS_MAX).map(place).collect()
-                    }
-                    _ => Vec::new(),
-                };
-                Err((refusal, holders).into())
+            Outcome::Refused(mut refusal) => {
+                let mut first = Vec::new();
+                if let quorumd_engine::state::Refusal::LockHeld { holders } = &mut refusal {
+                    let (status, view) = (self.node.status(), self.node.view());
+                    holders.retain(|holder| !view.machine.is_late_holder(holder.token));
+                    let named = holders.iter().take(limits::NAMED_HOLDERS_MAX);
+                    first.extend(named.map(|it| entry_view(&view, &status, QueueKind::Lock, it)));
+                }
+                Err((refusal, first).into())
             }
             outcome => Ok(outcome),
         }

@@ -62,8 +62,8 @@ pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &Que
 
 /// Returns what a waiter is told about the holders of a lock or an election.
 pub fn named_holders(view: &View, status: &NodeStatus, queue: &QueueName) -> NamedHolders {
-    let entries = view.machine.first_holders(queue, limits::NAMED_HOLDERS_MAX);
-    let first = entries.iter().map(|entry| entry_view(view, status, queue.kind, entry)).collect();
+    let entries = view.machine.listed_holders(queue).take(limits::NAMED_HOLDERS_MAX);
+    let first = entries.map(|entry| entry_view(view, status, queue.kind, &entry)).collect();
     NamedHolders { first, count: view.machine.holder_count(queue) }
 }
 

@@ -148,17 +148,12 @@ fn mark_steps(view: &View, mut entry: Place) -> Place {
     entry
 }
 
-/// Returns the leader. A candidate whose turn has come is none while it needs a new token.
-fn leader_among<'a>(view: &View, holders: &'a [QueueEntry]) -> Option<&'a QueueEntry> {
-    holders.first().filter(|holder| !view.machine.is_late_holder(holder.token))
-}
-
 /// Leaves out the candidates, because each of them may be polling.
 fn polled_leader(view: &View, status: &NodeStatus, queue: &QueueName) -> ElectionView {
     let machine = &view.machine;
     let render = |entry: &QueueEntry| entry_view(view, status, queue.kind, entry);
     let mut election = ElectionView::empty(queue.name.clone(), machine.revision().get());
-    let leader = leader_among(view, &machine.holders(queue)).map(render);
+    let leader = machine.listed_holders(queue).next().as_ref().map(render);
     election.leader = leader.map(|it| mark_steps(view, full_entry(view, it)));
     election.epoch = Some(machine.epoch().get());
     election
@@ -172,11 +167,10 @@ fn election_view(
     describe: impl Fn(Place) -> Place,
 ) -> ElectionView {
     let mut election = ElectionView::empty(name.name.clone(), view.machine.revision().get());
-    if let Some(queue) = view.machine.queue(name) {
+    if let Some(queue) = view.machine.listed_queue(name) {
         let render = |entry: &QueueEntry| describe(entry_view(view, status, name.kind, entry));
-        election.leader = leader_among(view, &queue.holders).map(render);
-        let late = queue.holders.iter().filter(|it| view.machine.is_late_holder(it.token));
-        election.candidates = late.chain(&queue.waiters).map(render).collect();
+        election.leader = queue.holders.first().map(render);
+        election.candidates = queue.waiters.iter().map(render).collect();
     }
     election
 }

@@ -76,11 +76,10 @@ fn local_leader(context: &Context, queue: &QueueName) -> Leader {
     let status = context.node.status();
     let owner = context.node.owner();
     context.grants.with_steps(|steps, view| {
-        let Some(entry) = view.machine.holders(queue).pop() else { return Leader::NotHere };
+        let Some(entry) = view.machine.listed_holders(queue).next() else { return Leader::NotHere };
         let lease = view.machine.lease(entry.lease).expect("a queue entry ends with its lease");
         let is_here = lease.node == owner;
-        let is_granted = !lease.awaits_first_step() && !view.machine.is_late_holder(entry.token);
-        if !is_here || !is_granted || steps.is_leaving(lease.id) {
+        if !is_here || lease.awaits_first_step() || steps.is_leaving(lease.id) {
             return Leader::NotHere;
         }
 

@@ -58,7 +58,7 @@ pub(super) fn leader(node: &Node, queue: &QueueName) -> Option<Place> {
     }
 
     let view = node.view();
-    let holder = view.machine.holders(queue).pop()?;
+    let holder = view.machine.listed_holders(queue).next()?;
     Some(entry_view(&view, &status, queue.kind, &holder))
 }
 

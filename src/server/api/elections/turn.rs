@@ -41,6 +41,6 @@ pub(crate) async fn until_turn_is_missed(node: &Node, queue: &QueueName, token: 
 /// Returns true if the first candidate has not been granted a step yet.
 fn is_first_silent(node: &Node, queue: &QueueName) -> bool {
     let view = node.view();
-    let first = view.machine.first_holders(queue, 1).pop();
+    let first = view.machine.holders(queue).pop();
     first.and_then(|it| view.machine.lease(it.lease)).is_some_and(Lease::awaits_first_step)
 }

@@ -158,10 +158,7 @@ pub(super) async fn resign(call: Call, request: ResignRequest) -> Result<ResignR
 /// Returns the key of the current leader.
 fn elected(call: &Call, queue: &QueueName) -> Option<Record> {
     let view = call.context.node.view();
-    let holder = view.machine.holders(queue).into_iter().next()?;
-    if view.machine.is_late_holder(holder.token) {
-        return None;
-    }
+    let holder = view.machine.listed_holders(queue).next()?;
     view.machine.get(&queue_key(queue, holder.lease, holder.mode), None).ok()?
 }
 

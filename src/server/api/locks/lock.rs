@@ -79,7 +79,7 @@ pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
 fn lock_view(view: &View, status: &NodeStatus, name: &QueueName, times: JoinTimes) -> LockView {
     let mut lock = LockView::free(name.name.clone(), view.machine.revision().get());
     // The state has no queue for a lock without holders or waiters.
-    if let Some(queue) = view.machine.queue(name) {
+    if let Some(queue) = view.machine.listed_queue(name) {
         let render =
             |it: &QueueEntry| times.describe(view, name, entry_view(view, status, name.kind, it));
         lock.slots = queue.slots;

@@ -120,8 +120,8 @@ impl<'a> OwnRecord<'a> {
     /// Only the first holder of a semaphore counts, or they would keep overwriting each other.
     fn is_holder(&self) -> bool {
         let machine = &self.context.node.view().machine;
-        let holders = queue_of(self.id).map(|queue| machine.holders(&queue)).unwrap_or_default();
-        holders.first().and_then(|first| agent_of(machine, first)).as_deref() == Some(self.host)
+        let first = queue_of(self.id).and_then(|queue| machine.listed_holders(&queue).next());
+        first.and_then(|first| agent_of(machine, &first)).as_deref() == Some(self.host)
     }
 
     /// A condition that is not met is no error, because another request has then written the key.

@@ -170,7 +170,7 @@ impl Entry {
         entry
             .history
             .retain(|past| past.cause.as_deref().map(Remark::read) != Some(Remark::NotStarted));
-        let Some(queue) = machine.queue(&name) else { return entry };
+        let Some(queue) = machine.listed_queue(&name) else { return entry };
 
         // Agents run no service files, and are no standbys on which a member's drain may rely.
         let agent = |it: &QueueEntry| rule_records::agent_of(machine, it);

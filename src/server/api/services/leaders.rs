@@ -28,7 +28,7 @@ impl Leader {
 pub(super) fn all(machine: &StateMachine, status: &NodeStatus) -> impl Iterator<Item = Leader> {
     let leader = |election: QueueName| {
         let id = ServiceId::parse(str::from_utf8(&election.name).ok()?)?;
-        let entry = machine.holders(&election).into_iter().next()?;
+        let entry = machine.listed_holders(&election).next()?;
 
         // Agents run no service files, and must not be able to block an address.
         if rule_records::agent_of(machine, &entry).is_some() {

@@ -76,7 +76,7 @@ impl Waiting {
         // A waiter that is promoted has no event of its own, but the entry ahead of it has one.
         let leader = Topic::Leader(queue.clone());
         if self.subscriptions.contains_key(&leader)
-            && machine.first_holders(&queue, 1).first().is_none_or(|first| token <= first.token)
+            && machine.holders(&queue).first().is_none_or(|first| token <= first.token)
         {
             self.wake(&leader);
         }

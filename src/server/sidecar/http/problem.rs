@@ -158,6 +158,7 @@ impl ApiError {
     /// 409: others hold the lock or election, and the caller's wait has timed out.
     pub fn lock_held(holders: NamedHolders) -> Self {
         let detail = match holders.count {
+            0 => "another caller is first in the queue".to_owned(),
             1 => "another caller is the holder".to_owned(),
             many => format!("all slots are taken by {many} holders"),
         };
