@@ -64,7 +64,7 @@ pub(crate) fn unreleased_note(lock: &LockView) -> Option<String> {
     (turns >= UNRELEASED_TURNS_MIN && left > 0).then(|| {
         format!(
             "{} has not released the lock in its last {turns} turns, and has {left} more in the \
-             queue: unless it always lets the lock run out, that process hangs",
+             queue. If it normally releases the lock, that process hangs",
             holder(host_of(last), last.pid, Some(last.uid))
         )
     })

@@ -165,8 +165,9 @@ pub(super) fn describe_leader(
         report.detail += ": it led before the outage";
         if machine.may_renew_token(&queue, token) {
             // A candidate's identity includes its kernel's boot (`sidecar/candidate.rs`).
-            report.detail += ", and continues if it calls again, unless its host has rebooted or \
-                              it has another `id` or process: it then gets 409 until that time";
+            report.detail += ". It leads again at its next call, unless its host has rebooted. \
+                              After a reboot, or with a new `id` or process, it gets 409 until \
+                              the step ends";
         }
     }
 }
