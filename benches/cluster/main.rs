@@ -1,9 +1,10 @@
 //! Measures a cluster of three daemons on this machine, with etcd, ZooKeeper, Redis and another
 //! build of quorumd for comparison.
 //!
-//! `docs/reference/benchmarks.md` explains how to run it and what each row means. `cluster/rows.rs`
-//! lists the rows, and `cluster/scenario.rs` and `cluster/footprint.rs` measure them.
-//! `cluster/zones/` delays links and disks, and `cluster/parts.rs` leads to the other tables.
+//! `docs/reference/benchmarks.md` explains how to run it, and `docs/internals/benchmark-methods.md`
+//! what each row means. `cluster/rows.rs` lists the rows, and `cluster/scenario.rs` and
+//! `cluster/footprint.rs` measure them. `cluster/zones/` delays links and disks, and
+//! `cluster/parts.rs` leads to the other tables.
 
 #![allow(
     clippy::disallowed_types,

@@ -1,5 +1,5 @@
 # The faults, most of which hit the machine `holder`, and their repairs.
-# docs/reference/benchmarks.md says how they differ from real ones.
+# docs/internals/benchmark-methods.md says how they differ from real ones.
 # shellcheck shell=bash disable=SC2154 # Shares its variables with `cluster`.
 
 # The network goes first, because the kernel would close the connections of the killed processes.

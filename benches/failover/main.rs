@@ -1,8 +1,8 @@
 //! Measures how long a service is away when its host fails, and how long two hosts have its
 //! address, with quorumd, keepalived, Pacemaker and Patroni.
 //!
-//! `docs/reference/benchmarks.md` explains the method. The script `failover/cluster` runs the
-//! rounds of one cluster, and this program makes tables of the events that it prints.
+//! `docs/internals/benchmark-methods.md` explains the method. The script `failover/cluster` runs
+//! the rounds of one cluster, and this program makes tables of the events that it prints.
 
 #![allow(
     clippy::disallowed_types,

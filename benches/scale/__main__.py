@@ -1,6 +1,6 @@
 """Measures the CPU time and memory of each feature, at a usual size and at ten times that.
 
-docs/reference/benchmarks.md has the method.
+docs/internals/benchmark-methods.md has the method.
 """
 
 import argparse

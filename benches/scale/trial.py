@@ -107,7 +107,7 @@ def require_programs(folder: Path, interfaces: set[str]) -> None:
     needed += ["etcdctl"] if "etcdctl" in interfaces else []
     for program in needed:
         if not shutil.which(str(program)):
-            raise Failure(f"{program} is missing: see docs/reference/benchmarks.md#growth")
+            raise Failure(f"{program} is missing: see docs/internals/benchmark-methods.md#growth")
 
 
 def run(

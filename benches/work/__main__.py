@@ -1,6 +1,6 @@
 """Counts the work that three daemons do for one request.
 
-docs/reference/benchmarks.md has the method.
+docs/internals/benchmark-methods.md has the method.
 """
 
 import argparse

@@ -2,7 +2,7 @@
 //! writes.
 //!
 //! `QUORUMD_SIM_LEARNERS=200 cargo test --profile sim --test sim learners -- --nocapture` prints
-//! the whole table. `docs/reference/benchmarks.md` shows its numbers.
+//! the whole table. `docs/internals/benchmark-methods.md` shows its numbers.
 
 use bytes::Bytes;
 use quorumd_engine::raft::Role;
