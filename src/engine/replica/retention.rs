@@ -19,8 +19,18 @@ pub(super) struct Retention {
     proposed: Revision,
 }
 
-/// Short enough that compaction keeps up with any rate of writes.
+/// Time between two checks of the history's size and age.
 const INTERVAL: Span = Span::from_millis(200);
+/// The most revisions by which the history exceeds its limit before it is compacted. All members
+/// compact at the same time, and writes wait meanwhile, so a busy cluster needs small, even steps.
+const SURPLUS_REVISIONS_MAX: u64 = 100;
+
+/// Returns how many of the oldest revisions to drop because of their number.
+fn surplus_revisions(machine: &StateMachine, options: &Options) -> u64 {
+    let surplus = machine.kept_revisions().saturating_sub(options.history_revisions);
+    let tolerated = (options.history_revisions / 10).min(SURPLUS_REVISIONS_MAX);
+    if surplus > tolerated { surplus } else { 0 }
+}
 
 /// Returns the bytes that old versions may take. They yield to the current keys, so that they never
 /// keep the store full.
@@ -41,11 +51,12 @@ impl Retention {
         now: Now,
     ) -> Option<Revision> {
         let revision = machine.revision();
-        if self.next.is_some_and(|next| now.instant < next) {
+        let is_pending = machine.compact_revision() < self.proposed;
+        let surplus = if is_pending { 0 } else { surplus_revisions(machine, options) };
+        if surplus < SURPLUS_REVISIONS_MAX && self.next.is_some_and(|next| now.instant < next) {
             return None;
         }
 
-        let is_pending = machine.compact_revision() < self.proposed;
         let is_idle =
             !is_pending && revision == self.last_revision && options.history_age_ms.is_none();
         self.last_revision = revision;
@@ -56,9 +67,8 @@ impl Retention {
 
         let kept = machine.kept_revisions();
         let mut target = machine.compact_revision();
-        // The history may grow a tenth beyond the limit, so that compactions are rare.
-        if kept > options.history_revisions + options.history_revisions / 10 {
-            target = target.max(machine.revision_dropping(kept - options.history_revisions));
+        if surplus > 0 {
+            target = target.max(machine.revision_dropping(surplus));
         }
         if machine.history_bytes() - machine.live_bytes() > history_budget(machine, options) {
             // The size of a single revision is unknown. Removing the older half reaches the limit

@@ -393,6 +393,28 @@ fn has_lease(cluster: &Cluster, node: NodeId, lease: LeaseId) -> bool {
 }
 
 #[test]
+fn a_burst_of_writes_is_compacted_in_small_steps_while_it_lasts() {
+    let options = Options { history_revisions: 2_000, ..Options::default() };
+    let mut cluster = Cluster::with(3, &options);
+    let leader = cluster.elect();
+    let mut steps = 0;
+    let mut compacted = cluster.replicas[&leader].view().machine.compact_revision();
+    for _ in 0..100 {
+        for number in 0..30 {
+            cluster.submit(leader, put("k", &number.to_string()), TIMEOUT);
+        }
+        cluster.settle();
+
+        let machine = &cluster.replicas[&leader].view().machine;
+        let before = std::mem::replace(&mut compacted, machine.compact_revision());
+        assert!(compacted.get() - before.get() <= 130, "from {before} to {compacted}");
+        assert!(compacted == before || machine.kept_revisions() >= 2_000);
+        steps += usize::from(compacted > before);
+    }
+    assert_eq!(steps, 8, "1,000 surplus revisions go in steps of 120");
+}
+
+#[test]
 fn a_compaction_that_cannot_be_applied_is_asked_for_once() {
     let options = Options { history_revisions: 10, ..Options::default() };
     let mut cluster = Cluster::with(3, &options);

@@ -308,7 +308,7 @@ impl Stream {
         let context = self.context.clone();
         let stopped = when_woken(context.must_end(permit));
         tokio::pin!(stopped);
-        let mut compactions = context.node.follow(Topic::Compaction);
+        let mut compactions = context.node.follow(Topic::Compaction(self.reported_revision));
 
         loop {
             // The stop comes first, so that a busy watch cannot outlast its permission.
@@ -320,6 +320,7 @@ impl Stream {
                 () = tokio::time::sleep_until(sent_at + silence) => self.catch_up(),
                 // The reader needs a newer position before its connection or its agent ends.
                 () = compactions.changed() => {
+                    compactions = context.node.follow(Topic::Compaction(self.reported_revision));
                     if self.reported_revision >= context.node.view().machine.watch_floor() {
                         continue;
                     }

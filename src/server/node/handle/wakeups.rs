@@ -17,8 +17,9 @@ use super::Node;
 /// Something other than keys whose changes a task can follow.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
-    /// The history was compacted.
-    Compaction,
+    /// A compaction after which no watch can resume behind this revision. The subscription should
+    /// be replaced then, because each further compaction wakes it.
+    Compaction(Revision),
     /// The queue entry with this token: it was added, removed or changed.
     Entry(QueueName, Token),
     /// The leader of an election, or its value.
@@ -95,6 +96,11 @@ impl Waiting {
         }
     }
 
+    fn wake_dropped_positions(&self, floor: Revision) {
+        let dropped = Topic::Compaction(Revision(0))..Topic::Compaction(floor);
+        self.subscriptions.range(dropped).for_each(|(topic, _)| self.wake(topic));
+    }
+
     fn wake(&self, topic: &Topic) {
         for notify in self.subscriptions.get(topic).into_iter().flat_map(BTreeMap::values) {
             notify.notify_one();
@@ -133,7 +139,7 @@ impl Wakeups {
 
         let compacted = machine.compact_revision();
         if std::mem::replace(&mut waiting.compacted, compacted) != compacted {
-            waiting.wake(&Topic::Compaction);
+            waiting.wake_dropped_positions(machine.watch_floor());
         }
 
         if waiting.subscriptions.is_empty() {
