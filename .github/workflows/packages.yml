@@ -22,7 +22,7 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 python3-venv
+      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 python3-venv skopeo
       - run: packaging/release --without-systemd
       - uses: actions/upload-artifact@v7
         with:

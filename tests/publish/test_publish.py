@@ -114,7 +114,7 @@ class Publish(unittest.TestCase):
         self.assertIn(self.source.removeprefix("docker://"), self.github.release["body"])
         for folder, arch, platform, _ in ARCHITECTURES:
             pulled = json.loads(self.inspect_image(f"--config --override-arch {platform}"))
-            built = self.shell(f"tar -xOf {folder}/{NAME}-{arch}.image.tar ./config.json")
+            built = self.shell(f"tar -xOf {folder}/{NAME}-{arch}.image.tar config.json")
             self.assertEqual(pulled, json.loads(built))
             self.assertEqual(pulled["architecture"], platform)
 

@@ -5,6 +5,7 @@ pip. `.ci/systemd` installs the files with the real programs.
 """
 
 import io
+import json
 import os
 import re
 import shutil
@@ -126,6 +127,14 @@ class Files(unittest.TestCase):
         self.assertNotIn(".", list(self.layer))
         # Every Debian package has this entry.
         self.assertEqual(self.deb["."].mode, 0o755)
+
+    def test_other_programs_can_read_the_image(self) -> None:
+        image = f"{NAME}-{ARCH}.image.tar"
+        # Unlike skopeo, crane and syft do not take `./manifest.json` for `manifest.json`.
+        names = shell(f"tar --list --file {image}", self.out).decode().split()
+        [manifest] = json.loads(self.image["manifest.json"].content)
+        self.assertCountEqual(names, ["manifest.json", manifest["Config"], *manifest["Layers"]])
+        shell(f"skopeo copy docker-archive:{image}:quorumd:{VERSION} dir:../image", self.out)
 
     def test_everybody_can_read_the_files_and_only_root_can_change_them(self) -> None:
         volumes = ["etc/quorumd", "run/quorumd", "tmp", "var/lib/quorumd"]
