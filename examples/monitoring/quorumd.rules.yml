@@ -1,5 +1,8 @@
 # Alerts for Prometheus. `severity: page` should wake somebody up, `severity: ticket` can wait until
 # the morning. docs/troubleshooting.md explains what to do about each alert.
+#
+# If a target has its own label `service`, as with a ServiceMonitor of Prometheus Operator,
+# Prometheus renames the label of the metrics to `exported_service`. The rules work with both.
 groups:
   - name: quorumd
     rules:
@@ -200,24 +203,30 @@ groups:
       # Covers service_down.
       - alert: QuorumdServiceDown
         expr: >-
-          max by (job, kind, service) (quorumd_service_problem{problem="down"}
+          max by (job, kind, service, exported_service) (quorumd_service_problem{problem="down"}
           and on (job, instance) quorumd_ready == 1)
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.kind }}/{{ $labels.service }} is not running on any host"
+          summary: >-
+            {{ $labels.kind }}/{{ or $labels.exported_service $labels.service }} is not running on
+            any host
           runbook: docs/troubleshooting.md#quorumdservicedown
 
       # A leader that a rollout has killed raises no alert, unless its lease is very long.
       # Covers holder_unreachable.
       - alert: QuorumdHolderUnreachable
         expr: >-
-          count by (job) (max by (job, kind, service)
+          count by (job) (max by (job, kind, service, exported_service)
           (quorumd_service_problem{problem="unreachable"} and on (job, instance) quorumd_ready == 1)
-          and on (job, kind, service) quorumd_service_problem{problem="unreachable"} offset 1m
-          and on (job, kind, service) quorumd_service_problem{problem="unreachable"} offset 2m
-          and on (job, kind, service) quorumd_service_problem{problem="unreachable"} offset 3m
-          and on (job, kind, service) quorumd_service_problem{problem="unreachable"} offset 4m)
+          and on (job, kind, service, exported_service)
+          quorumd_service_problem{problem="unreachable"} offset 1m
+          and on (job, kind, service, exported_service)
+          quorumd_service_problem{problem="unreachable"} offset 2m
+          and on (job, kind, service, exported_service)
+          quorumd_service_problem{problem="unreachable"} offset 3m
+          and on (job, kind, service, exported_service)
+          quorumd_service_problem{problem="unreachable"} offset 4m)
         for: 1m
         labels: {severity: ticket}
         annotations:
@@ -227,67 +236,79 @@ groups:
       # Covers service_no_standby.
       - alert: QuorumdServiceNoStandby
         expr: >-
-          max by (job, kind, service) (quorumd_service_problem{problem="no_standby"}
+          max by (job, kind, service, exported_service)
+          (quorumd_service_problem{problem="no_standby"}
           and on (job, instance) quorumd_ready == 1)
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.kind }}/{{ $labels.service }} has no host that could take over"
+          summary: >-
+            {{ $labels.kind }}/{{ or $labels.exported_service $labels.service }} has no host that
+            could take over
           runbook: docs/troubleshooting.md#quorumdservicenostandby
 
       # Covers service_flapping.
       - alert: QuorumdServiceFlapping
         expr: >-
-          max by (job, kind, service) (quorumd_service_recent_failovers
+          max by (job, kind, service, exported_service) (quorumd_service_recent_failovers
           and on (job, instance) quorumd_ready == 1) >= 4
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: >-
-            {{ $labels.kind }}/{{ $labels.service }} has failed over {{ $value }} times in an hour
+            {{ $labels.kind }}/{{ or $labels.exported_service $labels.service }} has failed over
+            {{ $value }} times in an hour
           runbook: docs/troubleshooting.md#quorumdserviceflapping
 
       # Covers address_conflict.
       - alert: QuorumdAddressConflict
         expr: >-
-          max by (job, kind, service) (quorumd_service_problem{problem="address_conflict"}
+          max by (job, kind, service, exported_service)
+          (quorumd_service_problem{problem="address_conflict"}
           and on (job, instance) quorumd_ready == 1)
         for: 1m
         labels: {severity: page}
         annotations:
           summary: >-
-            Another machine answers for a virtual IP of {{ $labels.kind }}/{{ $labels.service }}
+            Another machine answers for a virtual IP of
+            {{ $labels.kind }}/{{ or $labels.exported_service $labels.service }}
           runbook: docs/troubleshooting.md#quorumdaddressconflict
 
       # Covers service_outdated, service_unmanaged, work_not_done.
       - alert: QuorumdServiceFailed
         expr: >-
-          max by (job, kind, service) (quorumd_service_problem{problem="failed"}
+          max by (job, kind, service, exported_service) (quorumd_service_problem{problem="failed"}
           and on (job, instance) quorumd_ready == 1)
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.kind }}/{{ $labels.service }} has failed or is out of date"
+          summary: >-
+            {{ $labels.kind }}/{{ or $labels.exported_service $labels.service }} has failed or is
+            out of date
           runbook: docs/troubleshooting.md#quorumdservicefailed
 
       - alert: QuorumdJobInterrupted
         expr: >-
-          max by (job, kind, service) (quorumd_service_problem{problem="interrupted"}
+          max by (job, kind, service, exported_service)
+          (quorumd_service_problem{problem="interrupted"}
           and on (job, instance) quorumd_ready == 1)
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.kind }}/{{ $labels.service }} was interrupted and has not run again"
+          summary: >-
+            {{ $labels.kind }}/{{ or $labels.exported_service $labels.service }} was interrupted and
+            has not run again
           runbook: docs/troubleshooting.md#quorumdjobinterrupted
 
       - alert: QuorumdJobOverdue
         expr: >-
-          max by (job, kind, service) (quorumd_service_problem{problem="overdue"}
+          max by (job, kind, service, exported_service) (quorumd_service_problem{problem="overdue"}
           and on (job, instance) quorumd_ready == 1)
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.kind }}/{{ $labels.service }} is overdue"
+          summary: >-
+            {{ $labels.kind }}/{{ or $labels.exported_service $labels.service }} is overdue
           runbook: docs/troubleshooting.md#quorumdjoboverdue
 
       # Covers reboot_overdue.

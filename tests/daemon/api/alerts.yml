@@ -421,3 +421,88 @@ tests:
       - expr: *tickets
         eval_time: 26m
         exp_samples: []
+
+  - name: Prometheus Operator has renamed the label service to exported_service
+    interval: 15s
+    input_series:
+      - series: 'quorumd_ready{job="quorumd",instance="q1",service="voters"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="a",problem="address_conflict"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="b",problem="address_conflict"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="a",problem="down"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="b",problem="down"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="a",problem="failed"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="b",problem="failed"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="a",problem="interrupted"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="b",problem="interrupted"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="a",problem="no_standby"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="b",problem="no_standby"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="a",problem="overdue"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="b",problem="overdue"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="a",problem="unreachable"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",service="voters",kind="job",exported_service="b",problem="unreachable"}'
+        values: *always
+      - series: 'quorumd_service_recent_failovers{job="quorumd",instance="q1",service="voters",kind="job",exported_service="a"}'
+        values: 4+0x100
+      - series: 'quorumd_service_recent_failovers{job="quorumd",instance="q1",service="voters",kind="job",exported_service="b"}'
+        values: 5+0x100
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="QuorumdAddressConflict"}', value: 2}
+          - {labels: '{alertname="QuorumdHolderUnreachable"}', value: 1}
+          - {labels: '{alertname="QuorumdJobInterrupted"}', value: 2}
+          - {labels: '{alertname="QuorumdJobOverdue"}', value: 2}
+          - {labels: '{alertname="QuorumdServiceDown"}', value: 2}
+          - {labels: '{alertname="QuorumdServiceFailed"}', value: 2}
+          - {labels: '{alertname="QuorumdServiceFlapping"}', value: 2}
+          - {labels: '{alertname="QuorumdServiceNoStandby"}', value: 2}
+    alert_rule_test:
+      - alertname: QuorumdServiceDown
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: page, job: quorumd, service: voters, kind: job, exported_service: a}
+            exp_annotations:
+              summary: job/a is not running on any host
+              runbook: docs/troubleshooting.md#quorumdservicedown
+          - exp_labels: {severity: page, job: quorumd, service: voters, kind: job, exported_service: b}
+            exp_annotations:
+              summary: job/b is not running on any host
+              runbook: docs/troubleshooting.md#quorumdservicedown
+      - alertname: QuorumdHolderUnreachable
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: ticket, job: quorumd}
+            exp_annotations:
+              summary: 2 services or jobs wait for the lease of an unreachable host
+              runbook: docs/troubleshooting.md#quorumdholderunreachable
+
+  - name: an alert names its service if the label has kept its name
+    interval: 15s
+    input_series:
+      - series: 'quorumd_ready{job="quorumd",instance="q1"}'
+        values: *always
+      - series: 'quorumd_service_problem{job="quorumd",instance="q1",kind="job",service="a",problem="down"}'
+        values: *always
+    alert_rule_test:
+      - alertname: QuorumdServiceDown
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: page, job: quorumd, kind: job, service: a}
+            exp_annotations:
+              summary: job/a is not running on any host
+              runbook: docs/troubleshooting.md#quorumdservicedown
