@@ -10,10 +10,8 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use quorumd_base::limits;
-use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, open, openat2, statat};
+use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, open, openat, statat};
 use rustix::io::Errno;
-
-use super::target_file::BENEATH;
 
 /// Changes whenever the content of a file changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -119,11 +117,11 @@ impl PublishedDirectory {
         Ok(())
     }
 
-    /// Reads a file. Returns `None` if the file has changed since it was listed.
+    /// Reads one of the listed `files`. Returns `None` if the file has changed since it was listed.
     pub(super) fn read(&self, name: &str, stamp: Stamp) -> Result<Option<Vec<u8>>, String> {
         let failed = |error: std::io::Error| format!("cannot read {name}: {error}");
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = match openat2(&self.directory, name, flags, Mode::empty(), BENEATH) {
+        let file = match openat(&self.directory, name, flags, Mode::empty()) {
             Ok(file) => File::from(file),
             Err(Errno::NOENT | Errno::LOOP) => return Ok(None),
             Err(error) => return Err(failed(error.into())),

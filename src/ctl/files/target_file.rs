@@ -1,21 +1,23 @@
 //! Replaces a rendered file as a whole, never through a link, and never outside of its directory.
 //!
 //! Each directory on the way is opened from the one before by its plain name, without following
-//! links (openat2(2)). The file is created, renamed and removed relative to the last of these
-//! directories. So an attacker who exchanges a directory for a link cannot redirect a write.
+//! links. The file is created, renamed and removed relative to the last of these directories. So an
+//! attacker who exchanges a directory for a link cannot redirect a write.
+//!
+//! For a plain name, `O_NOFOLLOW` or `O_EXCL` is enough. openat2(2) would need Linux 5.6.
 
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use nix::unistd::{Group, User};
 use quorumd_base::{limits, log};
 use quorumd_support::os::random_u64;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, Stat, Uid, XattrFlags, fchmod, fchown,
-    fgetxattr, fsetxattr, fstat, fsync, linkat, open, openat2, renameat, statat, unlinkat,
+    AtFlags, Dir, FileType, Gid, Mode, OFlags, Stat, Uid, XattrFlags, fchmod, fchown, fgetxattr,
+    fsetxattr, fstat, fsync, linkat, open, openat, renameat, statat, unlinkat,
 };
 use rustix::io::Errno;
 
@@ -35,10 +37,6 @@ const NEW_MODE: u32 = 0o640;
 /// The extended attribute with a file's ACL, and the largest size of an attribute (xattr(7)).
 const ACL: &str = "system.posix_acl_access";
 const ACL_BYTES_MAX: usize = 64 * 1024;
-
-/// Flags of openat2(2) that refuse links of all kinds and `..`.
-pub(super) const BENEATH: ResolveFlags =
-    ResolveFlags::BENEATH.union(ResolveFlags::NO_SYMLINKS).union(ResolveFlags::NO_MAGICLINKS);
 
 /// Owner, group and mode of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,18 +145,18 @@ impl Location {
         check_writers(&directory, &at, owner)?;
 
         for part in beneath.parent().unwrap_or(Path::new("")).components() {
+            if matches!(part, Component::ParentDir | Component::RootDir) {
+                return Err(format!("{} is not beneath {}", path.display(), root.display()));
+            }
             let part = part.as_os_str();
             at.push(part);
-            directory = openat2(&directory, part, flags | OFlags::NOFOLLOW, Mode::empty(), BENEATH)
-                .map_err(|error| match error {
-                    Errno::LOOP | Errno::XDEV | Errno::NOTDIR => {
-                        format!(
-                            "{} is a link or no directory: links are not followed",
-                            at.display()
-                        )
-                    }
-                    error => failed("open", &at)(error),
-                })?;
+            let opened = openat(&directory, part, flags | OFlags::NOFOLLOW, Mode::empty());
+            directory = opened.map_err(|error| match error {
+                Errno::LOOP | Errno::NOTDIR => {
+                    format!("{} is a link or no directory: links are not followed", at.display())
+                }
+                error => failed("open", &at)(error),
+            })?;
             check_writers(&directory, &at, owner)?;
         }
 
@@ -172,7 +170,7 @@ impl Location {
         }
         // A device could replace the file at this point: NONBLOCK keeps `open` from blocking.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = openat2(&self.directory, &self.name, flags, Mode::empty(), BENEATH)
+        let file = openat(&self.directory, &self.name, flags, Mode::empty())
             .map_err(failed("open", &self.path))?;
         let stat = fstat(&file).map_err(failed("examine", &self.path))?;
         self.check_kind(&stat)?;
@@ -213,7 +211,7 @@ impl Location {
         self.exists()?;
         let path = self.path.with_file_name(&name);
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let file = openat2(&self.directory, &name, flags, Mode::RUSR | Mode::WUSR, BENEATH)
+        let file = openat(&self.directory, &name, flags, Mode::RUSR | Mode::WUSR)
             .map_err(failed("create", &path))?;
         let staged = Staged { location: self, file, name, replaced: false };
         staged.fill(wanted)?;
@@ -240,7 +238,7 @@ impl Location {
         let previous = self.hidden(PREVIOUS);
         if !self.exists()? {
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-            openat2(directory, self.hidden(ABSENT), flags, Mode::RUSR, BENEATH)
+            openat(directory, self.hidden(ABSENT), flags, Mode::RUSR)
                 .map_err(failed("create a file beside", &self.path))?;
         } else if linkat(directory, &self.name, directory, &previous, AtFlags::empty()).is_err() {
             let copy = copy()?;

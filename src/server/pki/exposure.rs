@@ -3,10 +3,12 @@
 //! The daemon still uses them: the harm may be done, and refusing to start would add an outage.
 
 use std::collections::BTreeSet;
+use std::fs;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{AtFlags, CWD, StatVfsMountFlags, StatxAttributes, StatxFlags, statvfs, statx};
+use rustix::fs::{Mode, OFlags, StatVfsMountFlags, open, statvfs};
 
 /// The files of a node that other users must not get at.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -58,11 +60,27 @@ fn changeable(path: &Path) -> Option<String> {
 /// Returns true if a container engine has mounted the path or its directory read-only, whatever its
 /// mode. A larger read-only tree does not count: it is the daemon's sandbox, and binds nobody else.
 fn is_mounted_read_only(path: &Path) -> bool {
-    let is_mount = |path: &Path| {
-        statx(CWD, path, AtFlags::empty(), StatxFlags::empty())
-            .is_ok_and(|it| it.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
-    };
     let directory = if path.is_dir() { None } else { path.parent() };
     statvfs(path).is_ok_and(|it| it.f_flag.contains(StatVfsMountFlags::RDONLY))
         && (is_mount(path) || directory.is_some_and(is_mount))
+}
+
+/// Returns true if the path leads to the root of a mount.
+///
+/// statx(2) tells this only since Linux 5.8, and device numbers do not show a bind mount.
+fn is_mount(path: &Path) -> bool {
+    let Ok(path) = path.canonicalize() else { return false };
+    let Some(parent) = path.parent() else { return true };
+    match (mount_id(&path), mount_id(parent)) {
+        (Some(own), Some(outer)) => own != outer,
+        _ => false,
+    }
+}
+
+/// Returns the ID of the mount that contains the path (proc_pid_fdinfo(5)).
+fn mount_id(path: &Path) -> Option<u64> {
+    let file = open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
+    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?;
+    id.trim().parse().ok()
 }

@@ -6,6 +6,7 @@ pub mod declared;
 pub mod dev;
 pub mod join;
 pub mod moves;
+mod old_kernel;
 pub mod peer_port;
 pub mod rises;
 pub mod run;
