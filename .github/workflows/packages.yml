@@ -22,7 +22,8 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 python3-venv skopeo
+      # A release has the source package of the installed glibc, and Debian drops old versions.
+      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 libc6-dev python3-venv skopeo
       - run: packaging/release --without-systemd
       - uses: actions/upload-artifact@v7
         with:

@@ -74,6 +74,7 @@ class Publish(unittest.TestCase):
             for end in linux-{arch}.tar.gz {arch}.deb py3-none-any.whl; do
                 echo $end >{NAME}-$end
             done
+            tar --create --gzip --file {NAME}-{arch}.sources.tgz {NAME}-{arch}.deb
             sha256sum * >SHA256SUMS
         """)
 
@@ -117,6 +118,13 @@ class Publish(unittest.TestCase):
             built = self.shell(f"tar -xOf {folder}/{NAME}-{arch}.image.tar config.json")
             self.assertEqual(pulled, json.loads(built))
             self.assertEqual(pulled["architecture"], platform)
+
+    def test_the_registry_offers_the_sources_beside_the_image(self):
+        self.shell(PUBLISH)
+        self.shell(f"skopeo copy --src-creds publisher:right {self.source}-sources dir:pulled")
+        for folder, arch, _, _ in ARCHITECTURES:
+            digest = self.shell(f"sha256sum {folder}/{NAME}-{arch}.sources.tgz").split()[0]
+            self.assertTrue((self.folder / "pulled" / digest).exists(), arch)
 
     def test_without_a_registry_the_images_are_only_files(self):
         self.shell(f"IMAGE= {PUBLISH}")

@@ -1,7 +1,7 @@
 """Checks what packaging/release packs. Only the compiler and the trial runs are replaced.
 
-Run it as `python3 -B tests/release/test_files.py`. It needs Debian, and the registries of cargo and
-pip. `.ci/systemd` installs the files with the real programs.
+Run it as `python3 -B tests/release/test_files.py`. It needs Debian, skopeo, and the registries of
+apt, cargo and pip. `.ci/systemd` installs the files with the real programs.
 """
 
 import io
@@ -25,6 +25,7 @@ VERSION = tomllib.loads((REPOSITORY / "Cargo.toml").read_text())["workspace"]["p
 ARCH = os.uname().machine
 NAME = f"quorumd-{VERSION}"
 TOP = f"{NAME}-linux-{ARCH}"
+SOURCES = f"{NAME}-{ARCH}.sources.tgz"
 DOC = "usr/share/doc/quorumd"
 
 # build-deb lets the programs write their manual pages.
@@ -109,7 +110,7 @@ class Files(unittest.TestCase):
         shell(f"{USED_CLONE}\n{RELEASE}", self.clone)
         again = (self.clone / "target/packages/SHA256SUMS").read_text().splitlines()
         self.assertEqual(again, (self.out / "SHA256SUMS").read_text().splitlines())
-        self.assertEqual(len(again), 4)
+        self.assertEqual(len(again), 5)
 
     def test_a_secret_in_the_clone_of_another_user_is_not_copied(self) -> None:
         script = """
@@ -175,10 +176,27 @@ class Files(unittest.TestCase):
         glibc = shell("getconf GNU_LIBC_VERSION", self.clone).decode().split()[1]
         for files, folder in [(self.archive, TOP), (self.layer, DOC)]:
             text = files[f"{folder}/notices/static/glibc.txt"].content.decode()
-            self.assertTrue(f"apt-get source glibc={glibc}" in text)
+            self.assertTrue(f"from glibc {glibc}" in text)
+            self.assertTrue(f"quorumd-VERSION-{ARCH}.sources.tgz" in text)
             self.assertTrue(Path("/usr/share/common-licenses/LGPL-2.1").read_text() in text)
             text = files[f"{folder}/notices/static/libgcc.txt"].content.decode()
             self.assertTrue("GCC RUNTIME LIBRARY EXCEPTION" in text)
+
+    def test_the_sources_are_enough_to_link_the_programs_with_another_glibc(self) -> None:
+        home = Path(self.enterContext(TemporaryDirectory()))
+        shell(f"tar --extract --strip-components=1 --file {self.out / SOURCES}", home)
+        self.assertIn("packaging/build-static", (home / "README").read_text())
+        self.assertTrue(os.access(home / "quorumd/packaging/build-static", os.X_OK))
+
+        # dpkg-source verifies that the package is complete.
+        shell("dpkg-source --extract glibc/*.dsc unpacked", home)
+        packed = shell("dpkg-parsechangelog --show-field Version", home / "unpacked")
+        linked = shell("dpkg-query --show --showformat='${source:Version}' libc6-dev", home)
+        self.assertEqual(packed.strip(), linked)
+
+        # With an empty home, cargo finds no crate outside of the sources.
+        resolve = "cargo metadata --frozen --format-version=1"
+        shell(f"CARGO_HOME={home}/empty {resolve}", home / "quorumd")
 
     def test_operators_get_the_changelog(self) -> None:
         for entry in [self.archive[f"{TOP}/CHANGELOG.md"], self.deb[f"{DOC}/CHANGELOG.md"]]:
