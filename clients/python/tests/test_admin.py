@@ -6,6 +6,11 @@ import quorumd
 from harness import Case, Node, members_only, some
 
 
+class FileWithoutLines(io.BytesIO):
+    def __next__(self) -> bytes:
+        raise AssertionError("a backup is read line by line")
+
+
 @members_only("administration")
 class Admin(Case):
     def test_views_of_the_cluster(self) -> None:
@@ -49,6 +54,6 @@ class Admin(Case):
         with client.mirror("") as mirror:
             self.assertEqual(next(mirror).values, {})
             self.assertRaises(quorumd.Problem, client.restore, backup[:-1])
-            client.restore(io.BytesIO(backup))
+            client.restore(FileWithoutLines(backup))
             self.assertEqual(next(mirror).values, {"a": b"\n\xff"})
         self.assertIsNotNone(client.rotate_ca().next_pin)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import io
 from collections.abc import Iterable
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 from ._call import Daemon, ReadOptions, WriteOptions
@@ -38,6 +40,7 @@ _CLUSTER_TIMEOUT = 60
 # The daemon first connects to the new nodes.
 _CHANGE_TIMEOUT = 15
 _RESTORE_TIMEOUT = 60
+_RESTORE_CHUNK_BYTES = 256 * 1024
 _CHANGE_STATES: dict[str, type[MembersMessage]] = {
     "catching_up": ChangeProgress,
     "done": ChangeDone,
@@ -129,6 +132,9 @@ class AdminRequests:
     async def restore(self, backup: bytes | Iterable[bytes]) -> RestoreAnswer:
         """Replaces all keys without a lease by those of a backup, such as an open binary file."""
         call = self._daemon.call("PUT", "/v1/backup").within(_RESTORE_TIMEOUT)
+        if isinstance(backup, io.BufferedIOBase | io.RawIOBase):
+            # Iterating over a file would send a chunk for each line feed.
+            backup = iter(partial(backup.read, _RESTORE_CHUNK_BYTES), b"")
         return await call.upload(RestoreAnswer, [backup] if isinstance(backup, bytes) else backup)
 
     async def access_rules(self) -> AccessAnswer:
