@@ -45,11 +45,15 @@ impl Queue {
             Self::Election(name) => {
                 let view = client.election(name).await?;
                 let holders = view.leader.into_iter().collect();
-                (QueueEntries { holders, waiters: view.candidates }, view.revision)
+                (QueueEntries { slots: 1, holders, waiters: view.candidates }, view.revision)
             }
             Self::Lock(name) => {
                 let view = client.lock_view(name).await?;
-                (QueueEntries { holders: view.holders, waiters: view.waiters }, view.revision)
+                let slots = view.slots as usize;
+                (
+                    QueueEntries { slots, holders: view.holders, waiters: view.waiters },
+                    view.revision,
+                )
             }
         })
     }

@@ -33,7 +33,7 @@ pub(super) struct QueueWatch<'a> {
     queue: &'a Queue,
     interest: Interest,
     keys: KeyWatch<'a>,
-    /// The revision and the token of the first waiter in the last read.
+    /// The revision and the token of the first blocked waiter in the last read.
     revision: u64,
     first_waiter: Option<u64>,
     paused_until: Option<Instant>,
@@ -63,7 +63,7 @@ impl<'a> QueueWatch<'a> {
 
         let (entries, revision) = self.queue.read(self.client).await?;
         self.revision = revision;
-        self.first_waiter = entries.waiters.first().map(|waiter| waiter.token);
+        self.first_waiter = entries.first_blocked().map(|waiter| waiter.token);
         if self.interest != Interest::Holders {
             let length = entries.holders.len() + entries.waiters.len();
             let pause = PAUSE_PER_ENTRY.saturating_mul(u32::try_from(length).unwrap_or(u32::MAX));

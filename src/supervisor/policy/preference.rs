@@ -8,15 +8,29 @@
 use std::cmp::Reverse;
 
 use quorumd_client::messages::Remark;
-use quorumd_client::{HexId, Place};
+use quorumd_client::{HexId, Mode, Place};
 
 /// The entries of a queue, in order.
 #[derive(Debug)]
 pub struct QueueEntries {
+    /// The number of exclusive holders that the lock can have.
+    pub slots: usize,
     /// The entries that hold the lock.
     pub holders: Vec<Place>,
     /// The others.
     pub waiters: Vec<Place>,
+}
+
+impl QueueEntries {
+    /// Returns the first waiter, unless the lock has room for it. Such a waiter lacks only a new
+    /// token, after a restart of the voters, and the entries behind it may already hold.
+    pub fn first_blocked(&self) -> Option<&Place> {
+        let is_shared = |place: &Place| place.mode == Some(Mode::Shared);
+        let first = self.waiters.first()?;
+        let has_room = self.holders.len() < self.slots
+            || (is_shared(first) && self.holders.iter().all(is_shared));
+        (!has_room).then_some(first)
+    }
 }
 
 /// How much a candidate is wanted.
@@ -63,6 +77,7 @@ pub fn better_behind(places: &QueueEntries, lease: HexId) -> Option<&Place> {
 /// Returns the candidate for which the work under `lease` stops. Of several holders only the worst
 /// one stops, and only when no worse candidate would get its slot.
 pub fn preempting(places: &QueueEntries, lease: HexId) -> Option<&Place> {
+    places.first_blocked()?;
     let worst = places.holders.iter().min_by_key(|place| (priority(place), Reverse(place.token)));
     let own = worst.filter(|place| place.lease == lease)?;
     let mut better = places.waiters.iter().take_while(|place| priority(place) > priority(own));
@@ -81,7 +96,7 @@ mod tests {
             serde_json::from_str(&place.to_string()).unwrap()
         };
         let mut holders: Vec<Place> = queue.split(' ').zip(1..).map(place).collect();
-        QueueEntries { waiters: holders.split_off(slots), holders }
+        QueueEntries { slots, waiters: holders.split_off(slots), holders }
     }
 
     #[test]
@@ -105,6 +120,26 @@ mod tests {
             let stopping = (1..=4).filter(|lease| preempting(&places, HexId(*lease)).is_some());
             assert_eq!(stopping.collect::<Vec<_>>(), wanted, "{queue}");
         }
+    }
+
+    #[test]
+    fn nobody_stops_for_a_waiter_that_lacks_only_a_new_token() {
+        let places = QueueEntries { slots: 2, ..places(1, "5 9!") };
+        assert!(preempting(&places, HexId(1)).is_none());
+    }
+
+    #[test]
+    fn a_waiter_is_blocked_unless_it_can_share_the_lock() {
+        use Mode::{Exclusive, Shared};
+        for (holder, waiter, is_blocked) in
+            [(Exclusive, Shared, true), (Shared, Exclusive, true), (Shared, Shared, false)]
+        {
+            let mut places = places(1, "1 1");
+            places.holders[0].mode = Some(holder);
+            places.waiters[0].mode = Some(waiter);
+            assert_eq!(places.first_blocked().is_some(), is_blocked, "{holder:?} {waiter:?}");
+        }
+        assert!(QueueEntries { slots: 1, ..places(0, "1") }.first_blocked().is_none());
     }
 
     #[test]

@@ -34,7 +34,8 @@ impl World {
 
     fn entries(&self) -> QueueEntries {
         let mut places = self.queue.iter().map(|(place, _)| place.clone());
-        QueueEntries { holders: places.next().into_iter().collect(), waiters: places.collect() }
+        let holders = places.next().into_iter().collect();
+        QueueEntries { slots: 1, holders, waiters: places.collect() }
     }
 
     fn print(&mut self, host: &str, text: &str) {

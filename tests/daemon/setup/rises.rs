@@ -141,6 +141,7 @@ fn restart_and_roll_back(voters: usize, restarts: usize) {
     let listed = nodes[0].get("/v1/locks/old").expect(200).json();
     assert_eq!(listed["holders"], json!([]), "the waiter has only its old token");
     assert_eq!(listed["waiters"].as_array().unwrap().len(), 1, "{listed}");
+    assert_eq!(listed["waiters"][0]["since_ms"], Value::Null, "{listed}");
     let refusal = post(&nodes[0].socket, "/v1/locks/old?for=1s&wait=0s", "").expect(409).json();
     assert_eq!(refusal["holders"], json!([]), "{refusal}");
     let next = post(&nodes[0].socket, "/v1/locks/old", &waiter).expect(200).json();

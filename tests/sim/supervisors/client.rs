@@ -73,10 +73,10 @@ impl Cluster {
             place
         };
         let lock = self.work_lock(self.supervisors.hosts[&node].service.name);
-        let queue = view.machine.queue(&lock.queue)?;
+        let queue = view.machine.listed_queue(&lock.queue)?;
         let holders = queue.holders.iter().map(place).collect();
         let waiters = queue.waiters.iter().map(place).collect();
-        Some((QueueEntries { holders, waiters }, HexId(own.get())))
+        Some((QueueEntries { slots: queue.slots as usize, holders, waiters }, HexId(own.get())))
     }
 
     /// Returns the waiting request of a host, and what the code of its daemon says about it.

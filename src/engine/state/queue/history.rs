@@ -269,10 +269,11 @@ impl StateMachine {
         self.digest.subtract(hold_hash(&hold));
 
         // One log entry ends several leases of a host. The next waiter may belong to one of them,
-        // and has never held the lock. Nor has a candidate led that was first but did not call.
+        // and has never held the lock. Nor has a candidate led that was first but did not call, nor
+        // an entry that needed a new token.
         let has_missed_turn = Feature::Claims.is_in(self.format)
             && self.leases.find(lease).is_some_and(Lease::awaits_first_step);
-        if effects.holds.contains(&token) || has_missed_turn {
+        if effects.holds.contains(&token) || has_missed_turn || self.is_late_holder(token) {
             self.unsaved.remove(RowKey::Hold(token));
             return;
         }

@@ -56,7 +56,8 @@ pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &Que
         Mode::Shared => ModeView::Shared,
     });
     place.value = (kind == QueueKind::Election).then(|| entry.value.clone());
-    place.since_ms = view.machine.hold(entry.token).map(|hold| hold.since.0);
+    let hold = view.machine.hold(entry.token).filter(|_| !view.machine.is_late_holder(entry.token));
+    place.since_ms = hold.map(|hold| hold.since.0);
     place
 }
 
