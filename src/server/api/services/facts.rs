@@ -175,7 +175,7 @@ impl Entry {
         // Agents run no service files, and are no standbys on which a member's drain may rely.
         let agent = |it: &QueueEntry| rule_records::agent_of(machine, it);
         let shows_agents = rule_records::KINDS.contains(&entry.id.kind)
-            && queue.holders.iter().all(|holder| agent(holder).is_some());
+            && machine.holders(&name).iter().all(|first| agent(first).is_some());
         entry.is_led_by_agent = shows_agents;
         let host = |it: &QueueEntry| {
             let member = node_name(status, machine.lease(it.lease)?.node);
