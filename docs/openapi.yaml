@@ -2377,7 +2377,8 @@ components:
       description: >-
         With `lease`, only enter the queue. The response comes at once, with `valid_for_ms` 0, and
         does not mean that the caller is the holder. The entry stays until it is released or its
-        lease ends.
+        lease ends. Repeat the request while you wait, and use the token of the last response: after
+        a restart of the voters, the entry becomes the holder only through such a repetition.
       schema: {type: boolean}
     lease_pid:
       name: pid

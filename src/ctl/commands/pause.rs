@@ -75,7 +75,7 @@ impl Pause {
             return Err(Failure::new(USAGE, message));
         }
         if let Ok(lock) = client.lock_view(&name).await
-            && lock.holders.iter().any(|holder| holder.timed.is_some())
+            && lock.holders.iter().chain(&lock.waiters).any(|entry| entry.timed.is_some())
         {
             let message = "a timed lock has this name: it ignores the pause, so stop its callers";
             if !self.wait.is_zero() {
@@ -128,12 +128,12 @@ pub(super) async fn note_pause(session: &Session, queue: &[u8]) {
     }
 }
 
-/// Waits until the queues have no holders, and says for whom.
+/// Waits until the queues are empty, and says for whom.
 async fn until_stopped(client: &Client, queues: &[Queue], name: &[u8]) {
     let stopped = || async {
         for queue in queues {
             queue
-                .until(client, Interest::Holders, |places| places.holders.is_empty().then_some(()))
+                .until(client, Interest::Holders, |places| places.first().is_none().then_some(()))
                 .await;
         }
     };
@@ -197,7 +197,8 @@ async fn holder(client: &Client, queues: &[Queue]) -> Result<Option<Place>, Fail
     let mut holders = Vec::new();
     for queue in queues {
         let places = queue.places(client).await;
-        holders.extend(places.map_err(|error| Failure::from(error).into_read_failure())?.holders);
+        let places = places.map_err(|error| Failure::from(error).into_read_failure())?;
+        holders.extend(places.first().cloned());
     }
     Ok(holders.pop())
 }

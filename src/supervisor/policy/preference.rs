@@ -22,6 +22,11 @@ pub struct QueueEntries {
 }
 
 impl QueueEntries {
+    /// Returns the first holder, or else the waiter that will hold as soon as it has a new token.
+    pub fn first(&self) -> Option<&Place> {
+        self.holders.first().or(self.waiters.first())
+    }
+
     /// Returns the first waiter, unless the lock has room for it. Such a waiter lacks only a new
     /// token, after a restart of the voters, and the entries behind it may already hold.
     pub fn first_blocked(&self) -> Option<&Place> {

@@ -6,7 +6,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use super::join::hosts::Hosts;
-use crate::support::harness::{Node, Process, quorumctl, wait_until};
+use crate::support::harness::{Node, Process, ctl, quorumctl, wait_until};
 use crate::support::http::{STREAM, Stream, ask, post, try_ask};
 
 fn token(node: &Node, target: &str) -> u64 {
@@ -219,6 +219,37 @@ fn a_waiting_command_never_runs_under_its_token_from_before_a_rise() {
     assert!(waiter.until_ended().success());
     let used: u64 = fs::read_to_string(log).unwrap().trim().parse().unwrap();
     assert!(used > risen, "{used} is from before {risen}");
+}
+
+/// Returns a host on which it is the turn of a detached waiter from before a rise, and the body of
+/// that waiter's request.
+fn detached_waiter_at_its_turn() -> (Hosts, String) {
+    let mut hosts = Hosts::init(&[]);
+    let nodes = &mut hosts.nodes;
+    let held = token(&nodes[0], "/v1/locks/l?for=1h");
+    let waiter = own_lease(&nodes[0]);
+    post(&nodes[0].socket, "/v1/locks/l?detach=true", &waiter).expect(200);
+    nodes[0].kill();
+    start(nodes);
+    release(&nodes[0], "l", held);
+    (hosts, waiter)
+}
+
+#[test]
+fn a_detached_waiter_gets_its_new_token_by_repeating_its_request() {
+    let (hosts, waiter) = detached_waiter_at_its_turn();
+    let node = &hosts.nodes[0];
+    let (risen, _) = version(node);
+    let repeated = post(&node.socket, "/v1/locks/l?detach=true", &waiter).expect(200).json();
+    assert!(repeated["token"].as_u64() > Some(risen), "{repeated}");
+    assert_eq!(node.get("/v1/locks/l").json()["holders"][0]["token"], repeated["token"]);
+}
+
+#[test]
+fn a_pause_waits_for_a_waiter_that_lacks_only_a_new_token() {
+    let (hosts, _) = detached_waiter_at_its_turn();
+    let (status, _, notes) = ctl(&hosts.nodes[0].socket, &["pause", "l", "--wait", "100ms"]);
+    assert!(status != Some(0) && notes.contains("still holds it"), "{status:?} {notes}");
 }
 
 #[test]

@@ -162,7 +162,12 @@ async fn enter_detached(
     };
 
     let name = request.queue.name.clone();
-    let (waiting, mut guard, revision) = enter(context, head, request, permit).await?;
+    let (mut waiting, mut guard, mut revision) = enter(context, head, request, permit).await?;
+    // The request repeats one from before a rise, and the entry's turn has come since.
+    if context.node.view().machine.is_late_holder(waiting.waiter.token) {
+        waiting.requeue(&mut guard).await?;
+        revision = context.node.view().machine.revision();
+    }
     guard.end(RequestEnd::HandedOver);
 
     let token = waiting.waiter.token.get();
