@@ -2379,6 +2379,8 @@ components:
         does not mean that the caller is the holder. The entry stays until it is released or its
         lease ends. Repeat the request while you wait, and use the token of the last response: after
         a restart of the voters, the entry becomes the holder only through such a repetition.
+        A request that fails or is interrupted can remove a waiting entry, and the next one then
+        enters at the end of the queue.
       schema: {type: boolean}
     lease_pid:
       name: pid

@@ -62,12 +62,12 @@ impl Pause {
         let service = Queue::Election([b"service/", &name[..]].concat().into());
         queues.extend(service.places(client).await.is_ok().then_some(service));
         queues.extend(is_job.then_some(Queue::Lock(job)));
-        let was_held = match holder(client, &queues).await {
+        let was_held = match first_entry(client, &queues).await {
             // Such a cluster shows no queue, and has never granted a lock.
             Err(_) if client.status().await.is_ok_and(|it| super::node::awaits_restore(&it)) => {
                 false
             }
-            holder => holder?.is_some(),
+            first => first?.is_some(),
         };
         if !was_held && let Some(service) = service_of_address(client, &name).await {
             let message =
@@ -75,7 +75,7 @@ impl Pause {
             return Err(Failure::new(USAGE, message));
         }
         if let Ok(lock) = client.lock_view(&name).await
-            && lock.holders.iter().chain(&lock.waiters).any(|entry| entry.timed.is_some())
+            && lock.holders.iter().any(|holder| holder.timed.is_some())
         {
             let message = "a timed lock has this name: it ignores the pause, so stop its callers";
             if !self.wait.is_zero() {
@@ -99,8 +99,15 @@ impl Pause {
         }
         let stopped = timeout(self.wait, until_stopped(client, &queues, &election));
         if stopped.await.is_err()
-            && let Some(place) = holder(client, &queues).await?
+            && let Some(first) = first_entry(client, &queues).await?
         {
+            let place = match first {
+                First::Holder(place) => place,
+                First::Waiter(place) => {
+                    let message = format!("\"{name}\" is paused, but {}", awaits_new_token(&place));
+                    return Err(Failure::new(CONDITION_FAILED, message));
+                }
+            };
             if let Some(step) = step_of(client, &election).await {
                 let message = format!("\"{name}\" is paused, but {step}");
                 return Err(Failure::new(CONDITION_FAILED, message));
@@ -132,18 +139,18 @@ pub(super) async fn note_pause(session: &Session, queue: &[u8]) {
 async fn until_stopped(client: &Client, queues: &[Queue], name: &[u8]) {
     let stopped = || async {
         for queue in queues {
-            queue
-                .until(client, Interest::Holders, |places| places.first().is_none().then_some(()))
-                .await;
+            queue.until(client, Interest::Holders, |places| places.is_empty().then_some(())).await;
         }
     };
     if timeout(QUIET_FOR, stopped()).await.is_ok() {
         return;
     }
 
-    if let Ok(Some(place)) = holder(client, queues).await {
-        let step = step_of(client, name).await;
-        let state = step.unwrap_or_else(|| format!("is still held by {}", entry_line(&place)));
+    if let Ok(Some(first)) = first_entry(client, queues).await {
+        let state = step_of(client, name).await.unwrap_or_else(|| match first {
+            First::Holder(place) => format!("is still held by {}", entry_line(&place)),
+            First::Waiter(place) => awaits_new_token(&place),
+        });
         print_note(&format!("waiting: \"{}\" {state}", escaped(name)));
     }
     stopped().await;
@@ -193,14 +200,26 @@ async fn service_of_address(client: &Client, name: &[u8]) -> Option<String> {
     all.services.iter().any(|view| view.id() == id).then_some(id.name)
 }
 
-async fn holder(client: &Client, queues: &[Queue]) -> Result<Option<Place>, Failure> {
-    let mut holders = Vec::new();
+/// The first entry of a queue.
+enum First {
+    Holder(Place),
+    /// It will hold as soon as it has a new token.
+    Waiter(Place),
+}
+
+async fn first_entry(client: &Client, queues: &[Queue]) -> Result<Option<First>, Failure> {
+    let mut entries = Vec::new();
     for queue in queues {
         let places = queue.places(client).await;
         let places = places.map_err(|error| Failure::from(error).into_read_failure())?;
-        holders.extend(places.first().cloned());
+        let holder = places.holders.into_iter().next().map(First::Holder);
+        entries.extend(holder.or(places.waiters.into_iter().next().map(First::Waiter)));
     }
-    Ok(holders.pop())
+    Ok(entries.pop())
+}
+
+fn awaits_new_token(waiter: &Place) -> String {
+    format!("passes to {} as soon as that waiter repeats its request", entry_line(waiter))
 }
 
 impl Resume {

@@ -22,9 +22,9 @@ pub struct QueueEntries {
 }
 
 impl QueueEntries {
-    /// Returns the first holder, or else the waiter that will hold as soon as it has a new token.
-    pub fn first(&self) -> Option<&Place> {
-        self.holders.first().or(self.waiters.first())
+    /// Returns true if nobody holds, and no waiter will as soon as it has a new token.
+    pub fn is_empty(&self) -> bool {
+        self.holders.is_empty() && self.waiters.is_empty()
     }
 
     /// Returns the first waiter, unless the lock has room for it. Such a waiter lacks only a new

@@ -249,7 +249,7 @@ fn a_detached_waiter_gets_its_new_token_by_repeating_its_request() {
 fn a_pause_waits_for_a_waiter_that_lacks_only_a_new_token() {
     let (hosts, _) = detached_waiter_at_its_turn();
     let (status, _, notes) = ctl(&hosts.nodes[0].socket, &["pause", "l", "--wait", "100ms"]);
-    assert!(status != Some(0) && notes.contains("still holds it"), "{status:?} {notes}");
+    assert!(status != Some(0) && notes.contains("repeats its request"), "{status:?} {notes}");
 }
 
 #[test]
