@@ -399,13 +399,15 @@ fn a_burst_of_writes_is_compacted_in_small_steps_while_it_lasts() {
     let leader = cluster.elect();
     let mut steps = 0;
     let mut compacted = cluster.replicas[&leader].view().machine.compact_revision();
-    for _ in 0..100 {
+    for round in 1..=100 {
         for number in 0..30 {
             cluster.submit(leader, put("k", &number.to_string()), TIMEOUT);
         }
-        cluster.settle();
+        // The leader waits for more writes to append together.
+        cluster.advance(Span::from_millis(1));
 
         let machine = &cluster.replicas[&leader].view().machine;
+        assert_eq!(machine.revision().get(), 1 + 30 * round, "the round is not committed");
         let before = std::mem::replace(&mut compacted, machine.compact_revision());
         assert!(compacted.get() - before.get() <= 130, "from {before} to {compacted}");
         assert!(compacted == before || machine.kept_revisions() >= 2_000);
