@@ -101,24 +101,18 @@ impl Pause {
         if stopped.await.is_err()
             && let Some(first) = first_entry(client, &queues).await?
         {
-            let place = match first {
-                First::Holder(place) => place,
-                First::Waiter(place) => {
-                    let message = format!("\"{name}\" is paused, but {}", awaits_new_token(&place));
-                    return Err(Failure::new(CONDITION_FAILED, message));
-                }
-            };
-            if let Some(step) = step_of(client, &election).await {
-                let message = format!("\"{name}\" is paused, but {step}");
-                return Err(Failure::new(CONDITION_FAILED, message));
-            }
-            let message = format!(
-                "\"{name}\" is paused, but {} still holds it: the holder is slow to stop, a job \
-                 that runs to completion, or an API client; `quorumctl services` shows whether its \
-                 stop has failed",
-                entry_line(&place)
-            );
-            return Err(Failure::new(CONDITION_FAILED, message));
+            let state = step_of(client, &election).await.unwrap_or_else(|| match first {
+                First::Holder(place) => format!(
+                    "{} still holds it: the holder is slow to stop, a job that runs to completion, \
+                     or an API client; `quorumctl services` shows whether its stop has failed",
+                    entry_line(&place)
+                ),
+                First::Waiter(place) => awaits_new_token(&place),
+            });
+            return Err(Failure::new(
+                CONDITION_FAILED,
+                format!("\"{name}\" is paused, but {state}"),
+            ));
         }
         session.output.print(&response, format!("\"{name}\" is paused, and runs on no host"))?;
         Ok(SUCCESS)
