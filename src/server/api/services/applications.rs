@@ -166,8 +166,7 @@ pub(super) fn describe_leader(
         if machine.may_renew_token(&queue, token) {
             // A candidate's identity includes its kernel's boot (`sidecar/candidate.rs`).
             report.detail += ". It leads again at its next call, unless its host has rebooted. \
-                              After a reboot, or with a new `id` or process, it gets 409 until \
-                              the step ends";
+                              Any other candidate waits until the step ends";
         }
     }
 }
