@@ -238,8 +238,13 @@ impl Cursor {
             });
         }
 
+        // A snapshot from before a rise ends at its own revision, so the rise is crossed later.
         let crossed = machine.cross_rises(self.position);
-        self.position = crossed.unwrap_or(self.position);
+        if let Ok(position) = crossed
+            && !matches!(self.phase, Phase::Snapshot { .. })
+        {
+            self.position = position;
+        }
 
         match &self.phase {
             Phase::Behind => self.resync_or_end(history, machine),

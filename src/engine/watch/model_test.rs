@@ -1,5 +1,5 @@
-//! Compares streams with a list of all changes, while writes, compactions, restarts and readers
-//! occur at random.
+//! Compares streams with a list of all changes, while writes, compactions, restarts, rises and
+//! readers occur at random.
 //!
 //! A stream must deliver exactly the changes that its filter selects, or say that it cannot. This
 //! tests the guarantees in `watch/mod.rs` together, for readers of any speed.
@@ -40,6 +40,8 @@ enum Step {
     Read { reader: usize, count: usize, budget: usize },
     /// Rebuilds the history from the store.
     Restart,
+    /// Lets the revision rise by this much.
+    Rise { by: u64 },
     /// Starts a reader. `from` and `resume` are relative to the current revision.
     Watch { filter: usize, from: Option<i8>, resume: Option<i8>, initial: bool },
     /// Writes one revision. Each key is set, deleted or left alone.
@@ -59,6 +61,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
             }),
         1 => (0..=100_u8).prop_map(|percent| Step::Compact { percent }),
         1 => Just(Step::Restart),
+        1 => (1..6_u64).prop_map(|by| Step::Rise { by }),
     ];
     proptest::collection::vec(step, 1..120)
 }
@@ -86,6 +89,11 @@ impl Model {
         };
         let parts = self.revisions.iter().filter(wanted).map(part);
         parts.filter(|part| !part.events.is_empty()).collect()
+    }
+
+    /// Returns true if only rises lead from the revision `from` to `to`, or if both are equal.
+    fn only_rises(&self, from: Revision, to: Revision) -> bool {
+        from <= to && !self.revisions.iter().any(|it| from < it.revision && it.revision <= to)
     }
 
     /// Returns the keys and values at a revision.
@@ -174,14 +182,14 @@ impl Reader {
             Delivery::Synced { revision } => {
                 assert!(revision <= newest, "synced at {revision}, the store is at {newest}");
                 if let Some((at, state)) = self.snapshot.take() {
-                    assert_eq!(at, revision, "the snapshot was of another revision");
+                    assert!(model.only_rises(at, revision), "synced at {revision} after {at}");
                     assert_eq!(
                         state,
                         model.state(&self.filter, at),
                         "the snapshot at {at} differs"
                     );
                 } else if let Some(bound) = self.not_before {
-                    assert_eq!(revision, bound, "the stream begins at another revision");
+                    assert!(model.only_rises(bound, revision), "begins at {revision}, not {bound}");
                 }
                 self.received = Some(revision);
             }
@@ -230,6 +238,10 @@ impl World {
                 }
             }
             Step::Restart => self.node.restart(),
+            Step::Rise { by } => {
+                let revision = Revision(self.node.machine.revision().get() + by);
+                self.node.rise(revision, &mut self.registry);
+            }
             Step::Watch { filter, from, resume, initial } => {
                 self.watch(*filter, *from, *resume, *initial);
             }
@@ -298,7 +310,9 @@ impl World {
         match Cursor::open(request, &self.node.history, &self.node.machine) {
             Ok(cursor) => {
                 let compacted = self.node.machine.compact_revision();
-                let is_there = start.is_none_or(|start| start >= compacted);
+                let is_there = start.is_none_or(|start| {
+                    start >= compacted || self.model.only_rises(start, compacted)
+                });
                 assert!(is_there || initial, "{start:?} is accepted, compacted {compacted}");
                 let id = WatcherId(self.readers.len() as u64);
                 self.registry.add(id, &cursor, &self.node.history);

@@ -62,6 +62,16 @@ impl Node {
         applied
     }
 
+    /// Lets the revision rise, and returns the watchers that this wakes.
+    pub(super) fn rise(&mut self, revision: Revision, registry: &mut Registry) -> Vec<WatcherId> {
+        registry.expect_rises(&[self.machine.revision()..revision]);
+        self.write(Operation::Rise { revision });
+        self.history.rise_to(revision);
+        let mut woken = Vec::new();
+        registry.find_all_watchers(revision, &mut woken);
+        woken
+    }
+
     /// Rebuilds the history from the store, as after a start.
     pub(super) fn restart(&mut self) {
         self.history = History::of(self.options, &self.machine);
@@ -254,11 +264,7 @@ impl Runner {
     }
 
     fn rise(&mut self, revision: Revision) -> String {
-        self.registry.expect_rises(&[self.node.machine.revision()..revision]);
-        self.node.write(Operation::Rise { revision });
-        self.node.history.rise_to(revision);
-        let mut woken = Vec::new();
-        self.registry.find_all_watchers(revision, &mut woken);
+        let woken = self.node.rise(revision, &mut self.registry);
         format!("revision {revision}{}\n", self.wakes(&woken))
     }
 
