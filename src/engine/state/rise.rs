@@ -70,11 +70,13 @@ impl StateMachine {
 
 #[cfg(test)]
 mod tests {
-    use quorumd_base::{Boot, Epoch, NodeId, RequestId, Revision, Sequence, Term, WallMillis};
+    use quorumd_base::{
+        Boot, Epoch, NodeId, RequestId, Revision, Sequence, Term, Token, WallMillis,
+    };
 
     use super::RISES_KEPT;
     use crate::replica::tests::cluster::put;
-    use crate::state::{Command, Operation, StateMachine, check};
+    use crate::state::{Command, Operation, QueueKind, QueueName, StateMachine, check};
 
     fn apply(machine: &mut StateMachine, operation: Operation) {
         let index = machine.applied_index().next();
@@ -83,6 +85,20 @@ mod tests {
         let (idempotency, agent, fence, uid) = Default::default();
         let command = Command { request, floor, idempotency, agent, fence, uid, operation };
         machine.apply(index, Term(1), WallMillis(0), &command);
+    }
+
+    #[test]
+    fn a_further_rise_does_not_hide_that_a_former_entry_may_have_been_late() {
+        let mut machine = StateMachine::founded(Some(Epoch(5))).at_least_in_format(9);
+        for revision in [100, 200] {
+            apply(&mut machine, put("k", "v"));
+            apply(&mut machine, Operation::Rise { revision: Revision(revision) });
+        }
+
+        let name = QueueName { kind: QueueKind::Election, name: "e".into() };
+        let late =
+            |token, revision| machine.may_have_been_late(&name, Token(token), Revision(revision));
+        assert_eq!([late(2, 2), late(2, 101), late(101, 101)], [false, true, false]);
     }
 
     #[test]

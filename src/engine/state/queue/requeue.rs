@@ -42,8 +42,11 @@ impl StateMachine {
         if self.entry_record(name, token).is_some() {
             return self.is_late_holder(token);
         }
+
+        // Further gaps may have followed `revision`.
+        let mut floors = self.gaps.iter().map(|gap| gap.to).chain([self.origin_revision()]);
         self.is_too_low_for_new_holder(token)
-            && !self.is_too_low_for_new_holder(Token(revision.get()))
+            && floors.any(|floor| token.get() <= floor.get() && floor < revision)
     }
 
     /// Notes that a waiter has become a holder.
