@@ -2,6 +2,8 @@
 
 use std::fs;
 use std::process::Command;
+use std::sync::mpsc::channel;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 
@@ -167,6 +169,30 @@ fn a_hundred_restarts_of_one_voter_disturb_nobody() {
 #[ignore = "long: a hundred elections"]
 fn long_a_hundred_restarts_of_three_voters_disturb_nobody() {
     restart_and_roll_back(3, 100);
+}
+
+#[test]
+fn a_watch_of_lost_revisions_gets_its_snapshot_only_from_a_current_node() {
+    let mut hosts = Hosts::init(&[]);
+    let learner = hosts.join_new_host("app", false);
+    let nodes = &mut hosts.nodes;
+    nodes[0].kill();
+    start(&mut nodes[..1]);
+    let (risen, epoch) = version(&nodes[learner]);
+    nodes[0].kill();
+
+    let socket = nodes[learner].socket.clone();
+    let (sender, opened) = channel();
+    std::thread::spawn(move || {
+        let line = format!("GET /v1/watch?key=k&initial=true&epoch={epoch}");
+        let skipped = (risen - 1_000).to_string();
+        sender.send(Stream::open(&socket, &line, &[("Last-Event-ID", &skipped)], b"")).unwrap();
+    });
+    assert!(opened.recv_timeout(Duration::from_secs(1)).is_err(), "served without a leader");
+
+    start(&mut nodes[..1]);
+    let watch = opened.recv().unwrap();
+    assert_eq!([watch.next()["type"].take(), watch.next()["type"].take()], ["resync", "snapshot"]);
 }
 
 #[test]

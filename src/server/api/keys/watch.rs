@@ -63,7 +63,10 @@ async fn catch_up(
     }
 
     let must_resync = may_be_of_other_cluster(context, watch_request, timeout).await?;
-    let is_dropped = |last| last < context.node.view().machine.watch_floor();
+    let is_dropped = |last| {
+        let machine = &context.node.view().machine;
+        last < machine.watch_floor() || machine.is_skipped_by_rise(last)
+    };
     if confirms_snapshots && (must_resync || watch_request.resume_after.is_some_and(is_dropped)) {
         until_confirmed(context, timeout, || true).await?;
     }
