@@ -218,6 +218,32 @@ fn wrong_and_interrupted_backups_change_nothing() {
 }
 
 #[test]
+fn an_abandoned_restore_that_is_read_late_displaces_no_other() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let socket = cluster.socket(0);
+    let send_half = |file: &[u8]| {
+        let mut connection = UnixStream::connect(socket).unwrap();
+        let length = file.len();
+        write!(
+            connection,
+            "PUT /v1/backup HTTP/1.1\r\nHost: q\r\nContent-Length: {length}\r\n\r\n"
+        )
+        .unwrap();
+        connection.write_all(&file[..length / 2]).unwrap();
+        connection
+    };
+
+    // Half of this file exceeds the socket's buffer, so the daemon has begun to restore it.
+    let file = large_backup(40_000);
+    let mut connection = send_half(&file);
+    let abandoned = send_half(&large_backup(2_500));
+    abandoned.shutdown(std::net::Shutdown::Write).unwrap();
+    connection.write_all(&file[file.len() / 2..]).unwrap();
+    let answer = read_answer(&mut BufReader::new(connection), false).unwrap();
+    assert_eq!(answer.expect(200).json()["keys"], 40_000);
+}
+
+#[test]
 fn nearly_full_store_restores_its_own_backup() {
     let more = "quota: {store_bytes: 4MiB}\n".to_owned();
     let cluster = Cluster::with(&Options { size: Some(1), more, ..Options::default() });

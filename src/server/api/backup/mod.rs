@@ -203,6 +203,9 @@ impl Upload {
         idempotency: Option<IdempotencyKey>,
         timeout: Span,
     ) -> Result<(u64, Revision), ApiError> {
+        // A restore displaces the one before it. An upload that its caller has abandoned can be
+        // read after the caller's next one, so the restores of one node take turns.
+        let _turn = self.context.restoring.clone().lock_owned().await;
         let id = random_u64();
         let (keys, epoch) = self.stage(id, timeout).await?;
         let finish = Operation::FinishRestore { id, keys, epoch: Some(epoch) };

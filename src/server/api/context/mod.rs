@@ -70,6 +70,8 @@ pub struct Context {
     pub new_records: Arc<NewRecords>,
     pub poll_cache: Arc<PollCache>,
     pub scans: Arc<Scans>,
+    /// Held by the restore that this node is submitting.
+    pub restoring: Arc<tokio::sync::Mutex<()>>,
     /// True if the request has had its turn to scan, and now holds the room for its response.
     pub is_repeated_read: bool,
     /// Why the request has only a spare connection, on which it must not wait.
@@ -123,6 +125,7 @@ impl Context {
             new_records: Arc::default(),
             poll_cache: Arc::default(),
             scans: Arc::default(),
+            restoring: Arc::default(),
             is_repeated_read: false,
             shortage: None,
             streams: Arc::default(),
