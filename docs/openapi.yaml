@@ -1860,14 +1860,14 @@ paths:
     get:
       operationId: listJumps
       tags: [keys]
-      summary: List the jumps of the revisions
-      description: Shows which writes of earlier epochs this history contains.
+      summary: List the jumps and rises of the revisions
+      description: Shows which earlier writes this history contains.
       x-access: anyone
       parameters:
         - {$ref: "#/components/parameters/timeout"}
       responses:
         "200":
-          description: The current epoch, and the jumps that have led to it.
+          description: The current epoch, the jumps that have led to it, and the rises.
           headers:
             Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
             Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
@@ -3139,7 +3139,8 @@ components:
       properties:
         epoch: {"description":"The current epoch.","format":"int64","type":"integer"}
         jumps: {"description":"The jumps since the last restore or recovery, the oldest first. At most the last 1,000.","items":{"$ref":"#/components/schemas/Jump"},"type":"array"}
-      required: ["epoch","jumps"]
+        rises: {"description":"The rises in the same time, the oldest first. Only the last 1,000 are sure to be kept.","items":{"$ref":"#/components/schemas/Rise"},"type":"array"}
+      required: ["epoch","jumps","rises"]
       type: "object"
     KeepaliveAnswer:
       description: "The response to `POST /v1/leases/{id}/keepalive`."
@@ -3725,6 +3726,13 @@ components:
         node: {"description":"The name of the node that received the request. Null if that node is no longer a member.","type":["string","null"]}
         uid: {"description":"The id of the user.","format":"int64","type":"integer"}
       required: ["node","uid"]
+      type: "object"
+    Rise:
+      description: "A rise of the revisions after a restart of the voters, which has kept the epoch."
+      properties:
+        from: {"description":"The last revision before the rise. Any write between this revision and `to` is lost.","format":"int64","type":"integer"}
+        to: {"description":"The revision after the rise.","format":"int64","type":"integer"}
+      required: ["from","to"]
       type: "object"
     RoleAfterChange:
       description: |-

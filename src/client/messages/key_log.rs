@@ -62,6 +62,20 @@ pub struct JumpsAnswer {
     pub epoch: u64,
     /// The jumps since the last restore or recovery, the oldest first. At most the last 1,000.
     pub jumps: Vec<Jump>,
+    /// The rises in the same time, the oldest first. Only the last 1,000 are sure to be kept.
+    #[serde(default)]
+    pub rises: Vec<Rise>,
+}
+
+/// A rise of the revisions after a restart of the voters, which has kept the epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[non_exhaustive]
+pub struct Rise {
+    /// The last revision before the rise. Any write between this revision and `to` is lost.
+    pub from: u64,
+    /// The revision after the rise.
+    pub to: u64,
 }
 
 /// A jump of the revisions that has kept the history of the keys.

@@ -57,7 +57,7 @@ pub use barrier::{
 };
 pub use ca::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
 pub use history::{EndReason, PastHolder, Revoker};
-pub use key_log::{ChangedKey, DiffAnswer, Jump, JumpsAnswer, PrefixChange, PrefixLogAnswer};
+pub use key_log::{ChangedKey, DiffAnswer, Jump, JumpsAnswer, PrefixChange, PrefixLogAnswer, Rise};
 pub use key_log::{KeyChange, KeyChangeKind, LogAnswer};
 pub use kv::{
     CompactAnswer, CompactRequest, Compare, CompareOp, DeleteAnswer, Field, ForgetAnswer,

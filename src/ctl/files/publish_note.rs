@@ -1,8 +1,8 @@
 //! The note in which a publisher remembers its keys over restarts, recoveries and restores.
 //!
 //! Within one epoch, the revision of a key shows who wrote it. A new epoch can change revisions,
-//! and bring back keys and values from the past, which only their content identifies. A jump keeps
-//! the revisions, so it affects only the writes that fall into its gap.
+//! and bring back keys and values from the past, which only their content identifies. A jump or a
+//! rise keeps the revisions, so it affects only the writes that fall into its gap.
 //!
 //! If keys win, the note also has the *corrections* by other clients: deletions, and values that
 //! the publisher once wrote itself, as after `undo`. In a backup, those look like lost writes.
@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use quorumd_base::limits;
 use quorumd_client::HexId;
-use quorumd_client::messages::{Jump, JumpsAnswer};
+use quorumd_client::messages::JumpsAnswer;
 use serde::{Deserialize, Serialize};
 
 use super::publish_rule::{Hash, KeyNow, Written, is_ours};
@@ -86,16 +86,18 @@ impl Note {
     }
 
     /// Stops trusting the writes that a restore of the volumes has lost.
-    pub(super) fn forget_lost_writes(&mut self, jumps: &[Jump]) {
-        let is_lost = |revision| jumps.iter().any(|it| it.from < revision && revision <= it.to);
+    pub(super) fn forget_lost_writes(&mut self, history: &JumpsAnswer) {
+        let jumps = history.jumps.iter().map(|it| (it.from, it.to));
+        let gaps = jumps.chain(history.rises.iter().map(|it| (it.from, it.to)));
+        let is_lost = |revision| gaps.clone().any(|(from, to)| from < revision && revision <= to);
         let lost = self.files.iter().filter(|(_, written)| is_lost(written.revision));
         for name in lost.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.set(name, Written::default());
         }
     }
 
-    /// Finds the own keys that are back after a jump, because their change or deletion was lost.
-    pub(super) fn follow_jump(&mut self, epoch: u64, keys: &BTreeMap<String, KeyNow>) {
+    /// Finds the own keys that are back after a gap, because their change or deletion was lost.
+    pub(super) fn follow_gaps(&mut self, epoch: u64, keys: &BTreeMap<String, KeyNow>) {
         self.epoch = Some(epoch);
         for (name, key) in keys {
             let is_noted = self.files.get(name).is_some_and(|written| written.revision != 0);

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumd_base::{limits, log};
-use quorumd_client::messages::StatusAnswer;
+use quorumd_client::messages::{JumpsAnswer, StatusAnswer};
 use quorumd_client::{
     AccessCheckRequest, AccessRight, Client, Code, Compare, CompareOp, DeleteOptions, Error, Field,
     ListOptions, Operand, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, TxnResult,
@@ -49,6 +49,8 @@ pub(super) struct Publisher {
     entry: PublishOptions,
     state_file: StateFile,
     note: Note,
+    /// The end of the last rise with which this process has compared the note.
+    last_rise: Option<u64>,
     /// Hash of each published file, and the stamp at which the file was read.
     known: BTreeMap<String, (Stamp, Hash)>,
     /// Stamp of each file that only one turn has seen so far.
@@ -95,6 +97,7 @@ impl Publisher {
             entry,
             note: state_file.load().unwrap_or_default(),
             state_file,
+            last_rise: None,
             known: BTreeMap::new(),
             seen: BTreeMap::new(),
             keys: BTreeMap::new(),
@@ -134,11 +137,12 @@ impl Publisher {
         let mut skipped = directory.skipped.clone();
         let mut next = self.read_settled(&directory);
 
-        if self.note.is_of(status.cluster_id, status.epoch) {
+        let history = self.history().await?;
+        if self.is_current(&status, &history) {
             let known = self.known_keys();
             self.read_keys(&directory, known).await?;
         } else {
-            self.enter_epoch(&directory, &status).await?;
+            self.enter_history(&directory, &status, &history).await?;
         }
 
         self.note_obstacles(&directory, &mut skipped);
@@ -172,29 +176,38 @@ impl Publisher {
         Ok(if disputed { Next::Dispute } else { next })
     }
 
-    /// Reads the keys of an epoch that is new to the note, and finds the own ones among them.
-    async fn enter_epoch(
+    /// Unlike the status of a daemon that has just started, this is never older than the note.
+    async fn history(&self) -> Result<JumpsAnswer, String> {
+        self.client.jumps().await.map_err(|error| error.to_string())
+    }
+
+    /// Returns true if the store cannot have lost a write since the note was compared with it.
+    fn is_current(&self, status: &StatusAnswer, history: &JumpsAnswer) -> bool {
+        self.note.is_of(status.cluster_id, history.epoch)
+            && self.last_rise == history.rises.last().map(|rise| rise.to)
+    }
+
+    /// Reads the keys after a rise or in a new epoch, and finds the own ones among them.
+    async fn enter_history(
         &mut self,
         directory: &PublishedDirectory,
         status: &StatusAnswer,
+        history: &JumpsAnswer,
     ) -> Result<(), String> {
-        // What was read or probed belongs to another epoch or prefix.
+        // What was read or probed may belong to a lost history or to another prefix.
         self.probe = None;
         self.keys.clear();
 
-        let history = self.client.jumps().await.map_err(|error| error.to_string())?;
-        // The status of a daemon that has just started can be older than the note.
-        let epoch = history.epoch;
-        if self.note.is_continued_by(status.cluster_id, &history) {
-            self.note.forget_lost_writes(&history.jumps);
+        if self.note.is_continued_by(status.cluster_id, history) {
+            self.note.forget_lost_writes(history);
             let known = self.known_keys();
             self.read_keys(directory, known).await?;
-            self.note.follow_jump(epoch, &self.keys);
-            return self.save();
+            self.note.follow_gaps(history.epoch, &self.keys);
+        } else {
+            self.read_keys(directory, BTreeMap::new()).await?;
+            self.note.enter(status.cluster_id, history.epoch, &self.keys);
         }
-
-        self.read_keys(directory, BTreeMap::new()).await?;
-        self.note.enter(status.cluster_id, epoch, &self.keys);
+        self.last_rise = history.rises.last().map(|rise| rise.to);
         self.save()
     }
 
@@ -205,9 +218,9 @@ impl Publisher {
             return Ok(());
         }
 
-        // A restore since the start of this turn looks like a client that has changed the keys.
+        // A restore or rollback during this turn looks like a client that has changed the keys.
         let status = status(&self.client).await?;
-        if !self.note.is_of(status.cluster_id, status.epoch) {
+        if !self.is_current(&status, &self.history().await?) {
             return Ok(());
         }
         for (name, correction) in corrections {

@@ -36,11 +36,14 @@ impl StateMachine {
         Outcome::Done { revision: self.revision }
     }
 
+    /// Returns the gaps of the rises since the last restore or recovery, the oldest first.
+    pub fn rises(&self) -> impl Iterator<Item = &Gap> {
+        self.gaps.iter().filter(|gap| gap.is_rise)
+    }
+
     /// Returns the gaps of all rises but the last [`RISES_KEPT`], the oldest first.
     pub(crate) fn surplus_rises(&self) -> impl Iterator<Item = &Gap> {
-        let rises = self.gaps.iter().filter(|gap| gap.is_rise);
-        let surplus = rises.clone().count().saturating_sub(RISES_KEPT);
-        rises.take(surplus)
+        self.rises().take(self.rises().count().saturating_sub(RISES_KEPT))
     }
 
     /// Moves the position of a watch past the rises that directly follow it. Fails if a rise has

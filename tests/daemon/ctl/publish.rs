@@ -269,8 +269,20 @@ fn a_restore_keeps_the_corrections_of_keys_that_win() {
 fn a_rollback_of_the_volume_is_no_correction_of_a_key_that_wins() {
     let mut cluster = start(", on_conflict: key_wins");
     let node = &mut cluster.nodes[0];
-    let (file, snapshot) = (node.home.join("drop/a"), node.home.join("snapshot"));
-    fs::write(&file, "1").unwrap();
+    let (drop, snapshot) = (node.home.join("drop"), node.home.join("snapshot"));
+    let assert_published = |node: &Node| {
+        assert_eq!(once(node).0, 0);
+        for name in ["changed", "created"] {
+            assert_eq!(node.get(&format!("/v1/kv/in/{name}")).expect(200).text(), "2");
+        }
+        node.get("/v1/kv/in/removed").expect(404);
+        assert_eq!(node.get("/v1/kv/in/theirs").expect(200).text(), "0");
+    };
+    for name in ["changed", "removed", "theirs"] {
+        fs::write(drop.join(name), "1").unwrap();
+    }
+    assert_eq!(once(node).0, 0);
+    node.put("in/theirs", "0").expect(200);
     assert_eq!(once(node).0, 0);
     node.stop();
     assert!(Command::new("cp").arg("-a").args([&node.data, &snapshot]).status().unwrap().success());
@@ -278,21 +290,23 @@ fn a_rollback_of_the_volume_is_no_correction_of_a_key_that_wins() {
     cluster.restart_node(0);
     let node = &mut cluster.nodes[0];
     node.until_ready();
-    fs::write(&file, "2").unwrap();
-    assert_eq!(once(node).0, 0);
+    for name in ["changed", "created"] {
+        fs::write(drop.join(name), "2").unwrap();
+    }
+    fs::remove_file(drop.join("removed")).unwrap();
+    assert_published(node);
     node.stop();
     fs::remove_dir_all(&node.data).unwrap();
     fs::rename(&snapshot, &node.data).unwrap();
 
-    // Without `voters`, the epoch stays until the operator restores a backup.
+    // The numbers rise, and the epoch stays until the operator restores a backup.
     cluster.restart_node(0);
     let node = &mut cluster.nodes[0];
     node.until_ready();
-    assert_eq!(once(node).0, 0);
+    assert_published(node);
     let backup = node.get("/v1/backup").expect(200).body;
     ask(&node.socket, "PUT /v1/backup", &[], &backup).expect(200);
-    assert_eq!(once(node).0, 0);
-    assert_eq!(expect_ctl(&node.socket, 0, "get in/a").trim(), "2");
+    assert_published(node);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use http::StatusCode;
 use quorumd_base::{Revision, Span, limits, log};
 use quorumd_client::messages::{
     ChangedKey as ChangedView, DiffAnswer, ForgetAnswer, HexId, Jump, JumpsAnswer,
-    KeyChange as ChangeView, KeyChangeKind, LogAnswer, PrefixChange, PrefixLogAnswer,
+    KeyChange as ChangeView, KeyChangeKind, LogAnswer, PrefixChange, PrefixLogAnswer, Rise,
 };
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{
@@ -164,6 +164,11 @@ pub(crate) async fn jumps(context: &Context, request: ApiRequest) -> ApiResult {
             jump.to = gap.to.get();
             jump.lost_writes = gap.has_lost_writes;
             response.jumps.push(jump);
+        }
+        for gap in view.machine.rises() {
+            let mut rise = Rise::default();
+            (rise.from, rise.to) = (gap.from.get(), gap.to.get());
+            response.rises.push(rise);
         }
         response
     }))
