@@ -238,6 +238,10 @@ fn an_abandoned_restore_that_is_read_late_displaces_no_other() {
     let mut connection = send_half(&file);
     let abandoned = send_half(&large_backup(2_500));
     abandoned.shutdown(std::net::Shutdown::Write).unwrap();
+
+    // A whole upload waits only for its timeout, so it cannot take effect much later.
+    let refusal = ask(socket, "PUT /v1/backup?timeout=200ms", &[], &large_backup(1)).expect(503);
+    assert_eq!(refusal.json()["applied"], "no");
     connection.write_all(&file[file.len() / 2..]).unwrap();
     let answer = read_answer(&mut BufReader::new(connection), false).unwrap();
     assert_eq!(answer.expect(200).json()["keys"], 40_000);

@@ -170,7 +170,13 @@ pub(super) async fn restore(context: &Arc<Context>, request: ApiRequest) -> ApiR
     let idempotency = request.idempotency()?;
     let account = request.account();
     account.reserve_body(limits::COMMAND_BYTES_MAX).await?;
+
+    // A restore displaces the one before it. An upload that its caller has abandoned can be read
+    // after the caller's next one, so the restores of one node take turns.
+    let turn = tokio::time::timeout(timeout.as_duration(), context.restoring.clone().lock_owned());
+    let busy = |_| ApiError::unavailable("another restore is running: nothing was restored");
     let upload = Upload {
+        _turn: turn.await.map_err(busy)?,
         context: context.clone(),
         uid: request.caller.uid,
         body: request.body,
@@ -188,6 +194,7 @@ pub(super) async fn restore(context: &Arc<Context>, request: ApiRequest) -> ApiR
 
 /// A backup that a client sends.
 struct Upload {
+    _turn: tokio::sync::OwnedMutexGuard<()>,
     context: Arc<Context>,
     uid: u32,
     body: RequestBody,
@@ -203,9 +210,6 @@ impl Upload {
         idempotency: Option<IdempotencyKey>,
         timeout: Span,
     ) -> Result<(u64, Revision), ApiError> {
-        // A restore displaces the one before it. An upload that its caller has abandoned can be
-        // read after the caller's next one, so the restores of one node take turns.
-        let _turn = self.context.restoring.clone().lock_owned().await;
         let id = random_u64();
         let (keys, epoch) = self.stage(id, timeout).await?;
         let finish = Operation::FinishRestore { id, keys, epoch: Some(epoch) };
