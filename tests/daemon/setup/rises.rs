@@ -181,18 +181,25 @@ fn a_watch_of_lost_revisions_gets_its_snapshot_only_from_a_current_node() {
     let (risen, epoch) = version(&nodes[learner]);
     nodes[0].kill();
 
-    let socket = nodes[learner].socket.clone();
+    // The second reader may have seen revisions that the next rise skips.
     let (sender, opened) = channel();
-    std::thread::spawn(move || {
-        let line = format!("GET /v1/watch?key=k&initial=true&epoch={epoch}");
-        let skipped = (risen - 1_000).to_string();
-        sender.send(Stream::open(&socket, &line, &[("Last-Event-ID", &skipped)], b"")).unwrap();
-    });
+    for last in [risen - 1_000, risen + 1_000] {
+        let (socket, sender) = (nodes[learner].socket.clone(), sender.clone());
+        std::thread::spawn(move || {
+            let line = format!("GET /v1/watch?key=k&initial=true&epoch={epoch}");
+            let watch = Stream::open(&socket, &line, &[("Last-Event-ID", &last.to_string())], b"");
+            sender.send(watch).unwrap();
+        });
+    }
+    drop(sender);
     assert!(opened.recv_timeout(Duration::from_secs(1)).is_err(), "served without a leader");
 
     start(&mut nodes[..1]);
-    let watch = opened.recv().unwrap();
-    assert_eq!([watch.next()["type"].take(), watch.next()["type"].take()], ["resync", "snapshot"]);
+    for _ in 0..2 {
+        let watch = opened.recv().unwrap();
+        let types = [watch.next()["type"].take(), watch.next()["type"].take()];
+        assert_eq!(types, ["resync", "snapshot"]);
+    }
 }
 
 #[test]

@@ -63,12 +63,15 @@ async fn catch_up(
     }
 
     let must_resync = may_be_of_other_cluster(context, watch_request, timeout).await?;
-    let is_dropped = |last| {
+    // A rise that this node has yet to apply may skip a position that is still ahead.
+    let may_be_missing = |last| {
         let machine = &context.node.view().machine;
-        last < machine.watch_floor() || machine.is_skipped_by_rise(last)
+        let is_kept = (machine.watch_floor()..=machine.revision()).contains(&last);
+        !is_kept || machine.is_skipped_by_rise(last)
     };
-    if confirms_snapshots && (must_resync || watch_request.resume_after.is_some_and(is_dropped)) {
-        until_confirmed(context, timeout, || true).await?;
+    if confirms_snapshots {
+        let may_resync = || must_resync || watch_request.resume_after.is_some_and(may_be_missing);
+        until_confirmed(context, timeout, may_resync).await?;
     }
     Ok(must_resync)
 }
