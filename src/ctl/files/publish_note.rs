@@ -111,7 +111,8 @@ impl Note {
 
     /// Finds the own keys among the `keys` of another history.
     pub(super) fn enter(&mut self, cluster: HexId, epoch: u64, keys: &BTreeMap<String, KeyNow>) {
-        let only_lacks_epoch = self.cluster == cluster && self.epoch.is_none();
+        let is_other_cluster = self.cluster != cluster;
+        let only_lacks_epoch = !is_other_cluster && self.epoch.is_none();
         self.cluster = cluster;
         self.epoch = Some(epoch);
         for name in self.files.keys().cloned().collect::<Vec<_>>() {
@@ -120,6 +121,11 @@ impl Note {
             if !only_lacks_epoch || keys.contains_key(&name) {
                 self.set(name, Written::default());
             }
+        }
+
+        // Another cluster may count from 1 again.
+        if is_other_cluster {
+            self.earlier.values_mut().for_each(|earlier| earlier.revision = 0);
         }
         for (name, key) in keys {
             self.adopt(name, key);
@@ -259,6 +265,18 @@ mod tests {
         };
         assert_eq!([5, 6, 7, 9].map(|epoch| continues(1, epoch)), [true, false, false, true]);
         assert!(!continues(2, 5));
+    }
+
+    #[test]
+    fn the_revisions_of_another_cluster_make_no_key_an_own_one() {
+        let mut note = Note::default();
+        note.set("a".to_owned(), written("x", 5_000));
+        note.remove("a");
+        note.enter(HexId(1), 7, &BTreeMap::new());
+
+        let theirs = KeyNow { hash: "x".to_owned(), revision: 10 };
+        note.follow_gaps(7, &BTreeMap::from([("a".to_owned(), theirs)]));
+        assert!(note.files.is_empty(), "{note:?}");
     }
 
     #[test]
