@@ -99,7 +99,7 @@ fn diverged_leader_does_not_outvote_the_right_voter_by_a_snapshot() {
     corrupt_saved_state(&cluster.nodes[wrong].data, b"victim");
     cluster.restart_node(wrong);
     // The writes come first, because they can cause an election on a busy host.
-    crate::cluster::snapshot::write_values(&cluster, wrong, 0..300, "meanwhile");
+    crate::cluster::snapshot::write_past_log(&cluster, wrong, 0..300, "meanwhile");
     let transfer = ["members", "transfer-leader", &cluster.nodes[wrong].name];
     expect_success(cluster.socket(wrong), &transfer);
     cluster.run(behind);

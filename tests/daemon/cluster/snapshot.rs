@@ -25,12 +25,25 @@ pub fn cluster(rate: &str) -> Cluster {
     cluster
 }
 
-/// Writes once for each number, to fifty keys. After enough writes, the leader's log no longer
-/// contains the entries that a stopped member lacks.
+/// Writes once for each number, to fifty keys.
 pub fn write_values(cluster: &Cluster, node: usize, numbers: std::ops::Range<u32>, value: &str) {
     for number in numbers {
         let answer = cluster.nodes[node].put(&format!("w/{}", number % 50), value);
         assert!(matches!(answer.status, 200 | 201), "{}", answer.text());
+    }
+}
+
+/// Writes at least fifty values, and waits until no running member's log has the first of them. A
+/// member cuts its log only when it has saved its state, which a slow disk delays.
+pub fn write_past_log(cluster: &Cluster, node: usize, numbers: std::ops::Range<u32>, value: &str) {
+    let before = applied(cluster, node);
+    write_values(cluster, node, numbers, value);
+    for member in cluster.nodes.iter().filter(|member| member.status().is_some()) {
+        wait_until("the state is saved", || {
+            let metrics = member.get("/metrics").expect(200).text();
+            let saved = metrics.lines().find_map(|it| it.strip_prefix("quorumd_raft_saved_index "));
+            (saved.unwrap().parse::<u64>().unwrap() > before + 10).then_some(())
+        });
     }
 }
 
@@ -60,7 +73,7 @@ fn member_behind_the_log_gets_a_snapshot_and_its_watchers_miss_nothing() {
     let seen = get(&cluster.nodes[victim].socket, "/v1/kv?prefix=w").expect(200);
     let seen = seen.number("quorumd-revision");
     cluster.nodes[victim].kill();
-    write_values(&cluster, leader, 10..300, "meanwhile");
+    write_past_log(&cluster, leader, 10..300, "meanwhile");
     let before = applied(&cluster, leader);
     cluster.restart_node(victim);
     wait_until("the member has caught up", || (applied(&cluster, victim) >= before).then_some(()));
@@ -96,7 +109,7 @@ fn snapshot_is_installed_although_receiver_and_sender_are_killed() {
     cluster.nodes[victim].kill();
     let big = "v".repeat(200_000);
     write_values(&cluster, leader, 0..50, &big);
-    write_values(&cluster, leader, 50..200, "small");
+    write_past_log(&cluster, leader, 50..200, "small");
     let until_snapshot_begins = |cluster: &Cluster, node: usize| {
         wait_until("the node receives a snapshot", || {
             let status = cluster.nodes[node].status()?;
