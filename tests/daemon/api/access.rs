@@ -335,7 +335,7 @@ fn no_rule_matches_users_of_other_namespaces() {
         assert!(answer["detail"].as_str().unwrap().contains("user 65534"), "{answer}");
     }
     assert_eq!(get(&node.socket, "/v1/access").expect(200).json()["sees_all_users"], false);
-    assert!(node.log().contains("in its own user namespace"), "{}", node.log());
+    node.until_logged("in its own user namespace");
 }
 
 #[test]
@@ -638,7 +638,7 @@ fn access_rules_apply_on_the_port_for_etcd_clients() {
         assert_eq!(send(uid, &[], path, body), status, "user {uid}, {path} {body}");
     }
 
-    assert!(cluster.nodes[0].log().contains("use the port for etcd"), "user {OTHER} is not logged");
+    cluster.nodes[0].until_logged("use the port for etcd");
     assert_eq!(send(0, &["-H", "Host: 127.0.2.1:2379"], "v3/kv/range", app), "200");
 
     // A browser that runs as a permitted user must not let web pages use the port.

@@ -114,7 +114,7 @@ fn diverged_leader_does_not_outvote_the_right_voter_by_a_snapshot() {
     // The only other voter is dead now, so nobody can confirm the right state.
     cluster.nodes[wrong].kill();
     cluster.nodes[behind].until_ready();
-    assert!(installed(&cluster));
+    cluster.nodes[behind].until_logged("from the leader was installed");
     assert_eq!(local_value(&cluster, behind), "right");
     cluster.run(wrong);
     assert_eq!(cluster.nodes[wrong].until_ended().code(), Some(3));

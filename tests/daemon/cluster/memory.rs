@@ -26,10 +26,7 @@ fn heap_bytes(node: &Node) -> usize {
 }
 
 fn has_saved_all_entries(node: &Node) -> bool {
-    let metrics = node.get("/metrics").expect(200);
-    let text = metrics.text();
-    let metric = |name| text.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-    metric("quorumd_raft_saved_index ") == metric("quorumd_raft_applied_index ")
+    node.metric("quorumd_raft_saved_index") == node.metric("quorumd_raft_applied_index")
 }
 
 fn key(number: usize) -> String {
@@ -98,7 +95,7 @@ fn long_memory_returns_on_a_member_that_learns_of_the_deletion_from_a_snapshot()
     });
     lagging.signal(Signal::CONT);
     cluster.until_states_agree();
-    assert!(lagging.log().contains("a state from the leader was installed"), "{}", lagging.log());
+    lagging.until_logged("a state from the leader was installed");
     assert_memory_returns(lagging, idle_bytes);
 }
 

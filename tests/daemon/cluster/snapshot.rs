@@ -39,11 +39,8 @@ pub fn write_past_log(cluster: &Cluster, node: usize, numbers: std::ops::Range<u
     let before = applied(cluster, node);
     write_values(cluster, node, numbers, value);
     for member in cluster.nodes.iter().filter(|member| member.status().is_some()) {
-        wait_until("the state is saved", || {
-            let metrics = member.get("/metrics").expect(200).text();
-            let saved = metrics.lines().find_map(|it| it.strip_prefix("quorumd_raft_saved_index "));
-            (saved.unwrap().parse::<u64>().unwrap() > before + 10).then_some(())
-        });
+        let is_saved = || member.metric("quorumd_raft_saved_index") > before + 10;
+        wait_until("the state is saved", || is_saved().then_some(()));
     }
 }
 
@@ -77,8 +74,7 @@ fn member_behind_the_log_gets_a_snapshot_and_its_watchers_miss_nothing() {
     let before = applied(&cluster, leader);
     cluster.restart_node(victim);
     wait_until("the member has caught up", || (applied(&cluster, victim) >= before).then_some(()));
-    let log = cluster.nodes[victim].log();
-    assert!(log.contains("a state from the leader was installed"), "{log}");
+    cluster.nodes[victim].until_logged("a state from the leader was installed");
     let header = seen.to_string();
     let watch = Stream::open(
         &cluster.nodes[victim].socket,
@@ -125,12 +121,10 @@ fn snapshot_is_installed_although_receiver_and_sender_are_killed() {
     cluster.nodes[victim].kill();
     cluster.run(victim);
     until_snapshot_begins(&cluster, victim);
-    let sender = cluster.agreed_leader(&[leader]);
+    let sender = cluster.agreed_leader(&cluster.others(victim));
     cluster.nodes[sender].kill();
     cluster.nodes[victim].until_ready();
-    wait_until("a snapshot from the next leader is installed", || {
-        cluster.nodes[victim].log().contains("a state from the leader was installed").then_some(())
-    });
+    cluster.nodes[victim].until_logged("a state from the leader was installed");
     cluster.restart_node(sender);
     cluster.until_states_agree();
 }

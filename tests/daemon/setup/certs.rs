@@ -188,7 +188,7 @@ fn unusable_certificate_files_are_refused_until_they_are_corrected() {
     assert!(code != Some(0) && said.contains("does not belong"), "{code:?}: {said}");
     replace(&at("node.key"), &issued.key_pem);
     until_files_are_accepted(node);
-    assert!(node.log().contains(r#"changed="certificates""#), "{}", node.log());
+    node.until_logged(r#"changed="certificates""#);
 
     // The certificate of another node.
     let other = authority.issue("n2", Validity::from_now(DAY)).unwrap();

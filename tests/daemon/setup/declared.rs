@@ -117,11 +117,6 @@ fn members(node: &Node) -> String {
     names.join(" ")
 }
 
-#[track_caller]
-fn until_log(node: &Node, words: &str) {
-    wait_until(&format!("{} logs {words:?}", node.name), || node.log().find(words));
-}
-
 /// Returns the output of `doctor` when it has these words.
 #[track_caller]
 fn until_doctor_says(node: &Node, words: &str) -> String {

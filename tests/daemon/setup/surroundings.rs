@@ -100,6 +100,5 @@ fn rules_that_cannot_match_in_a_container_are_named_at_the_start() {
         return;
     }
     let rules = "access:\n  web: {unit: a.service, read: [a]}\n  user: {uid: 7, read: [a]}\n";
-    let log = Cluster::with(&one_node(rules)).nodes[0].log();
-    assert!(log.contains("--cgroupns=host rules=\"web\""), "{log}");
+    Cluster::with(&one_node(rules)).nodes[0].until_logged("--cgroupns=host rules=\"web\"");
 }

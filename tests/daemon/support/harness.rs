@@ -558,12 +558,26 @@ impl Node {
         if self.agent.is_some() { self.home.join("s") } else { self.socket.clone() }
     }
 
+    /// Returns the value of a metric without labels.
+    pub fn metric(&self, name: &str) -> u64 {
+        let metrics = self.get("/metrics").expect(200);
+        let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
+        metrics.text().lines().find_map(value).unwrap()
+    }
+
     pub fn log_path(&self) -> PathBuf {
         self.home.join("log")
     }
 
     pub fn log(&self) -> String {
         fs::read_to_string(self.log_path()).unwrap_or_default()
+    }
+
+    /// Waits until the log has these words, because a line can follow the response that it explains.
+    /// The log also has the lines of earlier runs.
+    #[track_caller]
+    pub fn until_logged(&self, words: &str) {
+        wait_until(&format!("{} logs {words:?}", self.name), || self.log().find(words));
     }
 
     pub fn signal(&self, sent: Signal) {

@@ -132,8 +132,7 @@ fn upgrade_cut(format: u32, late: usize) {
     }
 
     upgrade_without(&mut cluster, late);
-    let log = cluster.nodes[2].log();
-    assert!(log.contains("a state from the leader was installed"), "{log}");
+    cluster.nodes[2].until_logged("a state from the leader was installed");
     let big = cluster.nodes[2].get("/v1/kv/big?consistency=local").expect(200);
     assert!(big.text() == "x".repeat(300_000));
 

@@ -7,12 +7,14 @@ use std::process::Stdio;
 
 use rustix::process::Signal;
 
-use super::{Fleet, command_for, ctl, lose_volume, until_doctor_says, until_log};
+use super::{Fleet, command_for, ctl, lose_volume, until_doctor_says};
 use crate::setup::join::hosts::until_problem;
 use crate::support::harness::{Node, Process, expect_ctl, quorumctl, wait_until};
 use crate::support::http::{self, post};
 
 const EMPTY: &str = "no member of a cluster responds";
+/// The `cluster_id` of a node that is still starting.
+const NO_CLUSTER: &str = "0";
 const REQUESTED: &str = "an operator has requested a new cluster";
 
 impl Fleet {
@@ -68,7 +70,7 @@ fn empty_voters_name_the_three_possibilities_and_begin_on_one_command() {
     let mut early = spawn(&fleet.voters[2], "bootstrap");
     fleet.run_by_default([2, 1]);
     let node = &fleet.voters[1];
-    until_log(node, EMPTY);
+    node.until_logged(EMPTY);
     for page in [until_doctor_says(node, EMPTY), ctl(node, "status"), node.log()] {
         for words in ["mount the volumes", "quorumctl backup restore FILE", "quorumctl bootstrap"] {
             assert!(page.contains(words), "{page}");
@@ -98,9 +100,9 @@ fn a_request_that_has_ended_creates_nothing_later() {
     assert!(late.contains("waiting for q3"), "{late}");
 
     let killed = spawn(&fleet.voters[1], "bootstrap");
-    until_log(&fleet.voters[1], REQUESTED);
+    fleet.voters[1].until_logged(REQUESTED);
     drop(killed);
-    until_log(&fleet.voters[1], "the request has ended");
+    fleet.voters[1].until_logged("the request has ended");
 
     // This caller has gone before the daemon reads its request.
     fleet.voters[0].signal(Signal::STOP);
@@ -192,9 +194,11 @@ fn a_restore_starts_the_cluster_and_a_bad_file_starts_none() {
 #[ignore = "slow"]
 fn a_restore_that_was_interrupted_is_finished_on_any_voter() {
     let (mut fleet, backup) = Fleet::after_loss();
+    assert_eq!(fleet.voters[2].status().unwrap()["cluster_id"], NO_CLUSTER);
     // This is the command's first request. Then it dies, and so do all daemons.
     post(&fleet.voters[2].socket, "/v1/bootstrap?restore=true&timeout=1m", "").expect(202);
-    until_log(&fleet.voters[2], "this node now belongs to a cluster");
+    let stored_cluster = || fleet.voters[2].status().filter(|it| it["cluster_id"] != NO_CLUSTER);
+    wait_until("q3 has stored the new cluster", stored_cluster);
     fleet.voters.iter_mut().for_each(Node::kill);
     fleet.run_by_default(0..3);
 
@@ -214,7 +218,7 @@ fn bootstrap_auto_does_not_overtake_a_restore() {
     wait_until("the daemon responds", || fleet.voters[1].status());
     let request = http::request("POST /v1/bootstrap?restore=true&timeout=1m", &[], b"");
     let _caller = http::send(&fleet.voters[1].socket, &request).unwrap();
-    until_log(&fleet.voters[1], REQUESTED);
+    fleet.voters[1].until_logged(REQUESTED);
 
     fleet.run(0);
     until_problem(&fleet.voters[0], "awaits_restore", "waits for its backup");
@@ -235,7 +239,7 @@ fn a_waiting_restore_wins_over_an_empty_bootstrap() {
 
         let _caller = std::thread::scope(|scope| {
             scope.spawn(refused);
-            until_log(&fleet.voters[0], REQUESTED);
+            fleet.voters[0].until_logged(REQUESTED);
             let request = http::request("POST /v1/bootstrap?restore=true&timeout=1m", &[], b"");
             http::send(&fleet.voters[restoring].socket, &request).unwrap()
         });

@@ -8,7 +8,7 @@ use std::process::Command;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::{AUTO, Fleet, command_for, ctl, expect, lose_volume, until_doctor_says, until_log};
+use super::{AUTO, Fleet, command_for, ctl, expect, lose_volume, until_doctor_says};
 use crate::setup::join::hosts::{problem, said, until_problem};
 use crate::support::harness::{Node, Port, has, in_namespaces, quorumctl, quorumd};
 
@@ -230,7 +230,7 @@ fn an_edit_of_the_saved_options_is_never_lost_silently() {
     let reloadable = fs::read_to_string(&node.config).unwrap() + "access: {}\n";
     fs::write(&node.config, &reloadable).unwrap();
     ctl(node, "reload");
-    until_log(node, "its next start overwrites");
+    node.until_logged("its next start overwrites");
 
     let edited = format!("{reloadable}agents:\n  listen: '{}'\n", port.address);
     fs::write(&node.config, &edited).unwrap();
@@ -242,7 +242,7 @@ fn an_edit_of_the_saved_options_is_never_lost_silently() {
     node.stop();
     fleet.run_all();
     let node = &mut fleet.voters[0];
-    until_log(node, "access, agents");
+    node.until_logged("access, agents");
 
     node.stop();
     node.config = node.home.join("quorumd.yaml");

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 
-use super::{Fleet, command_for, ctl, expect, lose_volume, members, until_doctor_says, until_log};
+use super::{Fleet, command_for, ctl, expect, lose_volume, members, until_doctor_says};
 use crate::setup::join::hosts::{problem, until_problem};
 use crate::support::harness::{Node, Port, quorumd, wait_until};
 use crate::support::http::post;
@@ -118,9 +118,9 @@ fn a_wrong_secret_or_list_is_named_and_matters_only_without_data() {
         fleet.run_with(2, without_last, secret);
         fleet.voters[2].until_ready();
         until_problem(&fleet.voters[2], "secret_outdated", words);
-        until_log(&fleet.voters[2], words);
+        fleet.voters[2].until_logged(words);
     }
-    until_log(&fleet.voters[2], "but `voters` lists q1, q2");
+    fleet.voters[2].until_logged("but `voters` lists q1, q2");
 }
 
 #[test]
