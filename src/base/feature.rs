@@ -94,6 +94,8 @@ features! {
     SilentLinks = 9,
     /// The operation `Rise` raises the numbers to the clock after the voters have restarted.
     Rises = 9,
+    /// A new epoch begins at the clock, even if that is close to the last revision.
+    JumpsFollowClock = 9,
     /// A waiter from before a rise or a new epoch holds only with a new token, which the operation
     /// `Requeue` gives it.
     RequeuedWaiters = 9,

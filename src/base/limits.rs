@@ -156,10 +156,8 @@ pub const IDEMPOTENCY_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// Maximum number of expired idempotency keys that one entry removes. An entry adds at most one
 /// key, so the expired ones cannot accumulate; and no entry takes long.
 pub const IDEMPOTENCY_FORGOTTEN_MAX: usize = 16;
-/// Least distance between the revisions of two epochs; the clock usually makes it far greater.
-/// Other writes go on during a restore, and must not reach the revision with which it ends. A
-/// greater distance would carry repeated restores far ahead of the clock. Must be equal on all
-/// replicas.
+/// Distance between the revisions of two epochs if the clock cannot tell where the second begins.
+/// Before format 9, this is also the least distance. Must be equal on all replicas.
 pub const EPOCH_REVISIONS: u64 = 10_000_000;
 /// The distance by which a restore jumps in format 1.
 pub const RESTORE_REVISIONS: u64 = 1_000_000_000;

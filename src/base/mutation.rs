@@ -179,6 +179,8 @@ mutations! {
     /// A leader leaves a joint configuration before that configuration is committed
     /// (camunda#60086).
     JointLeftEarly,
+    /// A jump always adds a fixed amount, which carries the numbers ahead of the clock.
+    JumpOutrunsClock,
     /// A leader confirms keepalives without checking with a quorum that it still leads
     /// (etcd#15247).
     KeepaliveWithoutQuorum,

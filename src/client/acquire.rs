@@ -361,8 +361,9 @@ impl Acquiring {
     }
 
     /// Returns true if a supervisor must queue again before it starts its work, because a database
-    /// may refuse the token. A restore or a recovery raises the revision by this much. So can
-    /// months of writes, which then cost the waiter its turn, once.
+    /// may refuse the token. A jump raises the revision by this much, unless it closely follows a
+    /// rise or another jump in format 9, where the cluster gives waiters new tokens itself. Months
+    /// of writes have the same effect, and then cost the waiter its turn, once.
     fn needs_new_token(&self, token: u64, revision: u64) -> bool {
         let (Wanted::Election(CampaignOptions { outlives_process, .. })
         | Wanted::Lock(AcquireOptions { outlives_process, .. })) = self.wanted;

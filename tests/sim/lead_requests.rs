@@ -198,7 +198,10 @@ impl Cluster {
             return;
         }
 
-        let start = EpochStart::draw(WallMillis(0), self.rng.next_u64());
+        let (wall, known) =
+            (self.nodes[host].clock.now(self.now).wall, self.oracle.truth.machine());
+        let start =
+            EpochStart::draw(WallMillis(0), self.rng.next_u64()).towards(wall, known.revision());
         let jump = Operation::Jump { start, has_lost_writes: true };
         self.submit_work(host, Work::Write(jump), None);
     }

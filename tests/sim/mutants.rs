@@ -112,6 +112,7 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::GuardIgnoresDeadline, Lean::Supervisors),
     (Mutation::HeartbeatsWaitForAppends, Lean::Failover),
     (Mutation::HoldTimedByLogClock, Lean::Lives),
+    (Mutation::JumpOutrunsClock, Lean::Rollbacks),
     (Mutation::LostLeaseRenewed, Lean::Leases),
     (Mutation::NewLeaderRestartsLeases, Lean::Failover),
     (Mutation::OutdatedTokenGranted, Lean::Steps),

@@ -16,8 +16,6 @@ const SECOND: u64 = 1_000_000;
 /// For how many milliseconds the hosts stay off: hardly at all, for less than a long outage, or
 /// for a night.
 const OUTAGES_MS: [u64; 4] = [2, 2, 5 * 60_000, 10 * 3_600_000];
-/// The manual requires this many milliseconds after each jump.
-const TIME_PER_JUMP_MS: u64 = 10_000;
 
 /// Returns the plan of another lean, in which the volumes go back.
 pub fn plan(plan: &Plan) -> Plan {
@@ -46,8 +44,7 @@ impl Cluster {
         cluster.last_contact = Some(cluster.nodes[0].clock.now(taken).wall);
         cluster.restart_all(&mut rng);
 
-        let outage_ms = OUTAGES_MS[rng.below(OUTAGES_MS.len() as u64) as usize]
-            + TIME_PER_JUMP_MS * lost.oracle.numbers.jumps();
+        let outage_ms = OUTAGES_MS[rng.below(OUTAGES_MS.len() as u64) as usize];
         for host in &mut cluster.nodes {
             host.clock.pass((lost.now - taken) / 1_000 + outage_ms);
         }

@@ -10,7 +10,7 @@
 //! only supplies the activity records that the cluster lacks.
 //!
 //! The keys of a backup are a part of the state from the first entry on. So restarts and snapshots
-//! keep them, and need no code for that. Their revision lies far ahead of the store's revision.
+//! keep them, and need no code for that. Their revision lies ahead of the store's revision.
 //! When the restore finishes, the store jumps to this revision, as `etcdutl snapshot restore
 //! --bump-revision` does (etcd#16028). So no client has seen it before, and the collected keys need
 //! no change at the end.
@@ -26,7 +26,6 @@ use quorumd_base::{
 };
 
 use super::digest::{Digest, restore_hash};
-use super::epoch::revision_after;
 use super::keys::{Content, Keys, Version};
 use super::machine::Effects;
 use super::{BackupRecord, Limit, Outcome, Refusal, Selection, StateMachine};
@@ -109,7 +108,7 @@ impl StateMachine {
     pub(super) fn begin_restore(&mut self, id: u64, least: Revision) -> Outcome {
         self.discard_staged();
         mutant!(RestoreIgnoresBackup, let least = Revision(0));
-        let revision = revision_after(least, self.revision);
+        let revision = self.next_epoch_revision(least);
         self.staged = Some(Staged::new(PendingRestore { id, revision, wall: self.wall }));
         Outcome::Done { revision: self.revision }
     }

@@ -8,9 +8,10 @@
 //! - An **epoch** is a second since 1970 and 20 random bits. If the clock is behind, it takes the
 //!   second after that of the epoch before.
 //! - **Leases** are numbered from 512 times the epoch, which leaves 500 million for each second.
-//! - **Revisions**, and tokens with them, jump by [`EPOCH_REVISIONS`](limits::EPOCH_REVISIONS), and
-//!   at least to the microseconds since 2026, which no earlier history can have reached. A
-//!   new cluster begins there too, by its genesis or by its first rise (`rise.rs`).
+//! - **Revisions**, and tokens with them, jump to the microseconds since 2026, which no earlier
+//!   history can have reached. A new cluster begins there too, by its genesis or by its first rise
+//!   (`rise.rs`). If the clock is far behind, they jump by
+//!   [`EPOCH_REVISIONS`](limits::EPOCH_REVISIONS) instead.
 //!
 //! In format 1, epochs count from 1, and leases from 0.
 
@@ -60,6 +61,14 @@ impl EpochStart {
         WallMillis((epoch.get() >> RANDOM_BITS) * 1_000)
     }
 
+    /// Moves the revision towards a clock that nobody has confirmed. That clock may be years ahead,
+    /// so it counts only up to a fixed distance from the highest `known` revision.
+    #[must_use]
+    pub fn towards(self, wall: WallMillis, known: Revision) -> Self {
+        let trusted = Self::revision_at(wall).min(at_fixed_distance(known));
+        Self { revision: self.revision.max(trusted), ..self }
+    }
+
     /// Raises the numbers above those of an earlier history.
     #[must_use]
     pub fn after(self, epoch: Epoch, revision: Revision) -> Self {
@@ -81,9 +90,20 @@ fn epoch_after(drawn: Epoch, earlier: Epoch) -> Epoch {
     drawn.max(Epoch(next_second | drawn.get() & RANDOM_MASK))
 }
 
-/// Returns `least`, or the first revision of an epoch that follows `earlier`.
-pub(super) fn revision_after(least: Revision, earlier: Revision) -> Revision {
-    least.max(Revision(earlier.get().saturating_add(limits::EPOCH_REVISIONS)))
+/// Returns the first revision of an epoch that follows `earlier`.
+///
+/// A correct clock is above all histories, and a revision ahead of it would be out of reach for the
+/// next rise. So only a clock that is unset or far behind is replaced by a fixed distance.
+fn revision_after(clock: Revision, earlier: Revision) -> Revision {
+    mutant!(JumpOutrunsClock, return clock.max(at_fixed_distance(earlier)));
+    if clock == Revision(0) || at_fixed_distance(clock) <= earlier {
+        return at_fixed_distance(earlier);
+    }
+    clock.max(Revision(earlier.get().saturating_add(REVISIONS_PER_MILLISECOND)))
+}
+
+fn at_fixed_distance(revision: Revision) -> Revision {
+    Revision(revision.get().saturating_add(limits::EPOCH_REVISIONS))
 }
 
 impl StateMachine {
@@ -127,6 +147,15 @@ impl StateMachine {
         token.get() <= self.epoch_revision.get()
     }
 
+    /// Returns the first revision of the next epoch, which is at least `least`.
+    pub(super) fn next_epoch_revision(&self, least: Revision) -> Revision {
+        if Feature::JumpsFollowClock.is_in(self.format) {
+            revision_after(least, self.revision)
+        } else {
+            least.max(at_fixed_distance(self.revision))
+        }
+    }
+
     /// Returns true if a lease of this epoch has had this number.
     pub(super) fn has_used_lease_number(&self, number: u64) -> bool {
         self.leases_before_epoch() < number && number <= self.leases_created
@@ -134,8 +163,14 @@ impl StateMachine {
 
     /// Skips the lease numbers that a lost history of this epoch may have used before a rise.
     pub(super) fn raise_lease_numbers(&mut self) {
-        // The epoch may have begun at revision 1, so only its time tells how long it has lasted.
-        let began = EpochStart::revision_at(EpochStart::time_of(self.epoch));
+        // An epoch that begins at revision 1 is dated only by its second. After quick jumps, that
+        // second is still in the future.
+        let second = EpochStart::revision_at(EpochStart::time_of(self.epoch));
+        let began = if self.epoch_revision > Revision(1) {
+            second.min(self.epoch_revision)
+        } else {
+            second
+        };
         let elapsed = self.revision.get().saturating_sub(began.get());
         let least = self.leases_before_epoch() + elapsed / REVISIONS_PER_LEASE;
         self.leases_created = self.leases_created.max(least);
@@ -156,7 +191,7 @@ impl StateMachine {
         if let Some(start) = start {
             self.discard_staged();
             self.compact_at_once(self.revision);
-            self.jump_to(revision_after(start.revision, self.revision), effects);
+            self.jump_to(self.next_epoch_revision(start.revision), effects);
         }
         self.enter_epoch(start.map(|start| start.epoch));
         Outcome::Done { revision: self.revision }
@@ -188,9 +223,10 @@ impl StateMachine {
 
 #[cfg(test)]
 mod tests {
+    use quorumd_base::limits::EPOCH_REVISIONS;
     use quorumd_base::{Epoch, Revision, WallMillis};
 
-    use super::EpochStart;
+    use super::{EpochStart, StateMachine};
 
     const NOW: u64 = 1_800_000_000_000;
     const DAY: u64 = 86_400_000;
@@ -214,6 +250,35 @@ mod tests {
         let (first, second) = (restore(NOW), restore(NOW + DAY));
         assert!(second.epoch > first.epoch);
         assert!(second.revision.get() > first.revision.get() + written_in_a_day);
+    }
+
+    #[test]
+    fn a_jump_passes_the_clock_only_if_that_is_wrong() {
+        let earlier = EpochStart::revision_at(WallMillis(NOW));
+        let distance = |format, wall| {
+            let machine = StateMachine::founded(Some(Epoch(5))).at_least_in_format(format);
+            let clock = EpochStart::revision_at(WallMillis(wall));
+            machine.at_revision(earlier).next_epoch_revision(clock).get() - earlier.get()
+        };
+
+        let walls = [0, NOW - DAY, NOW - 50, NOW, NOW + 50, NOW + DAY];
+        let (fixed, day) = (EPOCH_REVISIONS, DAY * 1_000);
+        assert_eq!(walls.map(|wall| distance(9, wall)), [fixed, fixed, 1_000, 1_000, 50_000, day]);
+        assert_eq!(walls.map(|wall| distance(8, wall)), [fixed, fixed, fixed, fixed, fixed, day]);
+    }
+
+    #[test]
+    fn one_clock_can_shorten_a_jump_but_not_lengthen_it() {
+        let known = EpochStart::revision_at(WallMillis(NOW));
+        let distance = |wall| {
+            let start = EpochStart::draw(WallMillis(0), 7).towards(WallMillis(wall), known);
+            start.after(Epoch(1), known).revision.get() - known.get()
+        };
+        let fixed = EPOCH_REVISIONS;
+        assert_eq!(
+            [0, NOW - DAY, NOW + 50, NOW + DAY].map(distance),
+            [fixed, fixed, 50_000, fixed]
+        );
     }
 
     #[test]

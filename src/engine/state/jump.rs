@@ -9,7 +9,6 @@
 use quorumd_base::{Epoch, Revision};
 
 use super::digest::gap_hash;
-use super::epoch::revision_after;
 use super::machine::Effects;
 use super::{EpochStart, Outcome, QueryError, Row, RowKey, StateMachine};
 
@@ -44,7 +43,7 @@ impl StateMachine {
             self.forget_oldest_gaps(oldest + 1);
         }
 
-        let to = revision_after(start.revision, self.revision);
+        let to = self.next_epoch_revision(start.revision);
         self.open_gap(Gap { has_lost_writes, ..self.gap_to(to) });
         self.enter_epoch(Some(start.epoch));
         Outcome::Done { revision: self.revision }

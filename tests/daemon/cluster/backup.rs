@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use quorumd::base::{Epoch, Revision, WallMillis};
+use quorumd::base::{Epoch, Revision, WallMillis, limits};
 use quorumd::engine::state::BackupRecord;
 use quorumd::engine::wire::{BackupHeader, BackupWriter};
 use serde_json::Value;
@@ -68,8 +68,12 @@ fn a_terminal_shows_the_progress_and_an_error_replaces_it() {
 
 /// Returns a backup of this many keys.
 fn large_backup(keys: u64) -> Vec<u8> {
+    backup_at(Revision(9), keys)
+}
+
+fn backup_at(revision: Revision, keys: u64) -> Vec<u8> {
     let mut writer = BackupWriter::default();
-    let (cluster_name, revision, epoch) = ("other".to_owned(), Revision(9), Epoch(1));
+    let (cluster_name, epoch) = ("other".to_owned(), Epoch(1));
     let header =
         BackupHeader { cluster_name, cluster_id: None, revision, epoch, wall: WallMillis(0), keys };
     let mut file = writer.header(header).to_vec();
@@ -133,6 +137,18 @@ fn restore_replaces_all_keys_and_disturbs_no_lock() {
     wait_until("the keys of the lease end with it", || (keys(two).len() == 3).then_some(()));
 }
 
+/// Begins a restore, and sends the first half of the file.
+fn send_half(socket: &Path, file: &[u8]) -> UnixStream {
+    let mut connection = UnixStream::connect(socket).unwrap();
+    let head = format!(
+        "PUT /v1/backup?timeout=30s HTTP/1.1\r\nHost: q\r\nContent-Length: {}\r\n\r\n",
+        file.len()
+    );
+    connection.write_all(head.as_bytes()).unwrap();
+    connection.write_all(&file[..file.len() / 2]).unwrap();
+    connection
+}
+
 #[test]
 fn restore_goes_on_when_the_leader_is_killed() {
     let mut cluster = Cluster::start();
@@ -140,17 +156,10 @@ fn restore_goes_on_when_the_leader_is_killed() {
     let [node, other] = cluster.others(leader);
     cluster.nodes[node].put("old", "1").expect(201);
     let file = large_backup(20_000);
-    let mut connection = UnixStream::connect(cluster.socket(node)).unwrap();
-    let head = format!(
-        "PUT /v1/backup?timeout=30s HTTP/1.1\r\nHost: q\r\nContent-Length: {}\r\n\r\n",
-        file.len()
-    );
-    let (first, second) = file.split_at(file.len() / 2);
-    connection.write_all(head.as_bytes()).unwrap();
-    connection.write_all(first).unwrap();
+    let mut connection = send_half(cluster.socket(node), &file);
     cluster.nodes[leader].kill();
     assert_eq!(keys(cluster.socket(node)), pairs(&[("old", "1")]), "nothing has changed yet");
-    connection.write_all(second).unwrap();
+    connection.write_all(&file[file.len() / 2..]).unwrap();
     let answer = read_answer(&mut BufReader::new(connection), false).unwrap().expect(200).json();
     assert_eq!(answer["keys"], 20_000);
     cluster.restart_node(leader);
@@ -187,12 +196,7 @@ fn wrong_and_interrupted_backups_change_nothing() {
         assert!(code == Some(1) && error.contains(why), "{error}");
     }
     // A client that disconnects in the middle.
-    let mut connection = UnixStream::connect(socket).unwrap();
-    let head =
-        format!("PUT /v1/backup HTTP/1.1\r\nHost: q\r\nContent-Length: {}\r\n\r\n", whole.len());
-    connection.write_all(head.as_bytes()).unwrap();
-    connection.write_all(&whole[..whole.len() / 2]).unwrap();
-    drop(connection);
+    drop(send_half(socket, &whole));
     assert_eq!(keys(socket), pairs(&[("a", "1")]));
     assert_eq!(get(socket, "/v1/status").json()["epoch"], epoch);
 
@@ -221,22 +225,11 @@ fn wrong_and_interrupted_backups_change_nothing() {
 fn an_abandoned_restore_that_is_read_late_displaces_no_other() {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let socket = cluster.socket(0);
-    let send_half = |file: &[u8]| {
-        let mut connection = UnixStream::connect(socket).unwrap();
-        let length = file.len();
-        write!(
-            connection,
-            "PUT /v1/backup HTTP/1.1\r\nHost: q\r\nContent-Length: {length}\r\n\r\n"
-        )
-        .unwrap();
-        connection.write_all(&file[..length / 2]).unwrap();
-        connection
-    };
 
     // Half of this file exceeds the socket's buffer, so the daemon has begun to restore it.
     let file = large_backup(40_000);
-    let mut connection = send_half(&file);
-    let abandoned = send_half(&large_backup(2_500));
+    let mut connection = send_half(socket, &file);
+    let abandoned = send_half(socket, &large_backup(2_500));
     abandoned.shutdown(std::net::Shutdown::Write).unwrap();
 
     // A whole upload waits only for its timeout, so it cannot take effect much later.
@@ -245,6 +238,16 @@ fn an_abandoned_restore_that_is_read_late_displaces_no_other() {
     connection.write_all(&file[file.len() / 2..]).unwrap();
     let answer = read_answer(&mut BufReader::new(connection), false).unwrap();
     assert_eq!(answer.expect(200).json()["keys"], 40_000);
+}
+
+/// The backup is from a cluster whose clock was years ahead, so the clock leaves no room for writes.
+#[test]
+fn a_repeated_restore_that_is_ahead_of_the_clock_leaves_room_for_other_writes() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let file = backup_at(Revision(1 << 50), 1);
+    let restore = || ask(cluster.socket(0), "PUT /v1/backup", &[], &file).expect(200).json();
+    let [first, second] = [(); 2].map(|()| restore()["revision"].as_u64().unwrap());
+    assert!(second >= first + limits::EPOCH_REVISIONS, "{first} and {second}");
 }
 
 #[test]

@@ -171,6 +171,35 @@ fn long_a_hundred_restarts_of_three_voters_disturb_nobody() {
     restart_and_roll_back(3, 100);
 }
 
+/// Jumps must not carry the numbers ahead of the clock, or no rise could overtake them.
+#[test]
+fn a_rollback_straight_after_several_restores_repeats_no_number() {
+    for has_restores_in_snapshot in [true, false] {
+        let mut hosts = Hosts::init(&[]);
+        let nodes = &mut hosts.nodes;
+        let backup = nodes[0].get("/v1/backup").expect(200).body;
+        let restore = |node: &Node| {
+            for _ in 0..8 {
+                ask(&node.socket, "PUT /v1/backup", &[], &backup).expect(200);
+            }
+        };
+
+        if has_restores_in_snapshot {
+            restore(&nodes[0]);
+        }
+        take_snapshots(nodes);
+        if !has_restores_in_snapshot {
+            restore(&nodes[0]);
+        }
+
+        let (lease, issued) = (own_lease(&nodes[0]), token(&nodes[0], "/v1/locks/l?for=1h"));
+        roll_back(nodes);
+        assert_ne!(own_lease(&nodes[0]), lease);
+        let next = token(&nodes[0], "/v1/locks/l?for=1h");
+        assert!(next > issued, "{next} after {issued}");
+    }
+}
+
 #[test]
 fn a_watch_of_lost_revisions_gets_its_snapshot_only_from_a_current_node() {
     let mut hosts = Hosts::init(&[]);

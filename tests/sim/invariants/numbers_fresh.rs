@@ -52,11 +52,6 @@ impl NumbersFresh {
         );
     }
 
-    /// Returns the number of epochs that have not begun with a cluster.
-    pub fn jumps(&self) -> u64 {
-        self.before.len() as u64
-    }
-
     /// Returns the ids of all leases that were granted.
     pub fn leases(&self) -> &BTreeSet<LeaseId> {
         &self.leases

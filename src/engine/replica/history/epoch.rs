@@ -150,6 +150,7 @@ impl Replica {
     fn needed_jump(&self, wall: WallMillis, restart: Option<WallMillis>) -> Option<Operation> {
         let view = self.view();
         let (epoch, first_revision) = (view.machine.epoch(), view.machine.epoch_revision());
+        let own_revision = view.machine.revision();
         drop(view);
 
         // An earlier jump may have left a member's numbers behind already.
@@ -164,7 +165,10 @@ impl Replica {
         // Two restores of one snapshot must draw different epochs.
         let random = Rng::new(wall.0 ^ self.node.get()).next_u64();
         let start = EpochStart::draw(outage_end.max(restart).unwrap_or_default(), random);
-        let start = lost.map_or(start, |(epoch, revision)| start.after(epoch, revision));
+        let start = lost.map_or(start, |(epoch, revision)| {
+            let known = revision.max(own_revision);
+            start.towards(wall, known).after(epoch, known)
+        });
         start.is_exact().then_some(Operation::Jump { start, has_lost_writes: lost.is_some() })
     }
 

@@ -248,15 +248,15 @@ impl Upload {
         added.map(|()| (header.keys, epoch))
     }
 
-    /// Returns the numbers that follow those of the backup.
+    /// Returns the numbers that follow those of the backup and of the store.
     async fn epoch_start(
         &self,
         header: &BackupHeader,
         timeout: Span,
     ) -> Result<EpochStart, ApiError> {
         self.context.node.barrier(Consistency::Linearizable, timeout).await?;
-        let start =
-            EpochStart::draw(Clock.now().wall, random_u64()).after(header.epoch, header.revision);
+        let known = header.revision.max(self.context.node.view().machine.revision());
+        let start = EpochStart::draw(Clock.now().wall, random_u64()).after(header.epoch, known);
         if !start.is_exact() {
             return Err(ApiError::invalid("the backup has an impossible revision or epoch"));
         }
