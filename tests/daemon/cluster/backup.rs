@@ -240,7 +240,7 @@ fn an_abandoned_restore_that_is_read_late_displaces_no_other() {
     assert_eq!(answer.expect(200).json()["keys"], 40_000);
 }
 
-/// The backup is from a cluster whose clock was years ahead, so the clock leaves no room for writes.
+/// The backup is from a cluster whose clock was years ahead.
 #[test]
 fn a_repeated_restore_that_is_ahead_of_the_clock_leaves_room_for_other_writes() {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });

@@ -573,8 +573,8 @@ impl Node {
         fs::read_to_string(self.log_path()).unwrap_or_default()
     }
 
-    /// Waits until the log has these words, because a line can follow the response that it explains.
-    /// The log also has the lines of earlier runs.
+    /// Waits until the log has these words, because a line can follow the response that it
+    /// explains. The log also has the lines of earlier runs.
     #[track_caller]
     pub fn until_logged(&self, words: &str) {
         wait_until(&format!("{} logs {words:?}", self.name), || self.log().find(words));

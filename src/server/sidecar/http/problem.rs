@@ -485,8 +485,8 @@ impl From<(Refusal, Vec<Place>)> for ApiError {
             )),
             Refusal::IdempotencyKeyReused => Self::idempotency_key_reused(),
             Refusal::RestoreEnded => Self::conflict(
-                "nothing was changed, because this restore has stalled, or was overtaken by another \
-                 one, by a restart or by other writes: repeat it",
+                "nothing was changed, because this restore has stalled, or was overtaken by \
+                 another one, by a restart or by other writes: repeat it",
             ),
             Refusal::SlotsDiffer { slots } => Self::conflict(format!(
                 "all callers must pass the same number of slots to a lock, and the same count to a \
