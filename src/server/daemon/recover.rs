@@ -278,7 +278,7 @@ fn describe_data(last_member: &LastMember, written: Option<SystemTime>) -> Strin
     line("role", role(last_member));
     line("last entry", format!("term {}, index {}", all.term, all.index));
     line("committed", format!("index {}, as far as this node knows", committed.index));
-    line("not committed", uncommitted(last_member));
+    line("not committed", uncommitted(&committed, &all));
     line("state", describe_state(&all));
     line("last written", written.map_or("unknown".to_owned(), |at| time_text(since_1970(at))));
     let stamp = UNIX_EPOCH + std::time::Duration::from_millis(all.wall.0);
@@ -306,19 +306,17 @@ fn role(last_member: &LastMember) -> String {
     format!("{role}; voters: {}; learners: {learners}", list(membership.voter_names()))
 }
 
-fn uncommitted(last_member: &LastMember) -> String {
-    let committed = last_member.committed;
-    let all = last_member.all;
-    match all.index.since(committed.index) {
-        0 => "nothing".to_owned(),
-        count => format!(
-            "entries {} to {} ({count} in total), which change the revision from {} to {}",
-            committed.index.next(),
-            all.index,
-            committed.revision,
-            all.revision
-        ),
+/// Describes the entries that lead from the `committed` state to the state after `all` entries.
+fn uncommitted(committed: &StateSummary, all: &StateSummary) -> String {
+    let entries = match all.index.since(committed.index) {
+        0 => return "nothing".to_owned(),
+        1 => format!("entry {}", all.index),
+        count => format!("entries {} to {} ({count} in total)", committed.index.next(), all.index),
+    };
+    if all.revision == committed.revision {
+        return format!("{entries}, with no changes to keys");
     }
+    format!("{entries}, raising the revision from {} to {}", committed.revision, all.revision)
 }
 
 fn describe_state(held: &StateSummary) -> String {
@@ -341,7 +339,7 @@ fn warning(last_member: &LastMember) -> String {
             "- May appear: writes that are not known to be committed here ({}).\n  \
              Some may have been acknowledged; for others, the callers got an unknown outcome.\n  \
              All of them are kept, and are committed from now on.",
-            uncommitted(last_member)
+            uncommitted(&last_member.committed, &all)
         );
     }
 
@@ -396,4 +394,29 @@ fn describe_result(config: &Config, last_member: &LastMember, cluster: ClusterId
 
 fn last_written(config: &Config) -> Option<SystemTime> {
     fs::metadata(config.data_dir.join("raft.log")).and_then(|data| data.modified()).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumd_base::{Epoch, Index, Revision, Term, WallMillis};
+
+    use super::{StateSummary, uncommitted};
+
+    #[test]
+    fn uncommitted_entries_name_revisions_only_if_they_differ() {
+        let state = |index, revision| StateSummary {
+            index: Index(index),
+            term: Term(1),
+            revision: Revision(revision),
+            epoch: Epoch(1),
+            keys: 0,
+            leases: 0,
+            wall: WallMillis(0),
+        };
+        let up_to = |index, revision| uncommitted(&state(10, 5), &state(index, revision));
+
+        assert_eq!(up_to(10, 5), "nothing");
+        assert_eq!(up_to(11, 5), "entry 11, with no changes to keys");
+        assert_eq!(up_to(13, 7), "entries 11 to 13 (3 in total), raising the revision from 5 to 7");
+    }
 }

@@ -30,8 +30,11 @@ fn nothing_ends_but_nothing_begins_with_an_old_token() {
     assert_eq!(request(&format!("/v1/locks/timed?for=1s&token={timed}")).code(), "conflict");
     assert_eq!(request("/v1/locks/timed?for=1s").code(), "lock_held");
 
-    let notes = quorumctl(&member).arg("doctor").output().unwrap().stderr;
-    let notes = String::from_utf8(notes).unwrap();
+    let doctor = quorumctl(&member).arg("doctor").output().unwrap();
+    let summary = String::from_utf8(doctor.stdout).unwrap();
+    assert_eq!(summary, "the cluster is healthy, but a lock holder or leader needs attention\n");
+    assert!(doctor.status.success());
+    let notes = String::from_utf8(doctor.stderr).unwrap();
     assert!(notes.contains(r#"lock "bound""#) && !notes.contains(r#""timed""#), "{notes}");
     assert!(notes.contains(r#"lock "read""#), "{notes}");
 

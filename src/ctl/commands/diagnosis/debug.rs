@@ -95,7 +95,7 @@ impl DebugArchive {
         }
 
         let facts = collect(&session.client, &self.config).await?;
-        let problems = page(&findings(&facts)) + "\n";
+        let problems = page(&findings(&facts), &facts) + "\n";
         let cluster = match &facts.cluster {
             Ok(cluster) => serde_json::to_string_pretty(cluster).map_err(anyhow::Error::from)?,
             Err(error) => error.clone(),

@@ -97,7 +97,7 @@ impl Doctor {
         let findings = tiny_mtu(&dropping(Dropped::Segments)).into_iter().chain(findings);
         let findings = Vec::from_iter(findings.map(|it| it.on(platform)));
         let status = if findings.is_empty() { SUCCESS } else { CONDITION_FAILED };
-        let text = page(&findings);
+        let text = page(&findings, &facts);
         let mut notes = notes::collect(&session.client, &facts).await;
         notes.extend(notes::notices(&facts));
         notes.extend(notes::even_voters(&facts));
@@ -123,8 +123,11 @@ impl Doctor {
 }
 
 /// Returns the findings as text for people.
-pub fn page(findings: &[Finding]) -> String {
+pub fn page(findings: &[Finding], facts: &Facts) -> String {
     match findings {
+        [] if notes::has_holder_at_risk(facts) => {
+            "the cluster is healthy, but a lock holder or leader needs attention".to_owned()
+        }
         [] => "no problems found".to_owned(),
         findings => findings.iter().map(Finding::page).collect::<Vec<_>>().join("\n\n"),
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorumd_base::SERVICE_REPORT_PREFIX;
 use quorumd_client::messages::ServiceReport;
-use quorumd_client::messages::health::{Severity, about_services, names};
+use quorumd_client::messages::health::{HealthCode, Severity, about_services, names};
 use quorumd_client::{
     Client, DurationText, ListOptions, MemberRole, ReadOptions, Record, ServiceId, ServiceView,
     Unreachable,
@@ -88,6 +88,13 @@ pub(crate) fn notices(facts: &Facts) -> Vec<String> {
     let mut all = known_problems(facts);
     all.retain(|(problem, _)| problem.severity == Severity::Notice);
     all.iter().map(|(problem, members)| headline(problem, members)).collect()
+}
+
+/// Returns true if a notice names a holder whose fencing token does not protect it.
+pub(super) fn has_holder_at_risk(facts: &Facts) -> bool {
+    known_problems(facts).iter().any(|(problem, _)| {
+        matches!(problem.code, HealthCode::OutdatedToken | HealthCode::SharedId)
+    })
 }
 
 /// Mentions a voter that adds no fault tolerance. The daemons report two voters themselves.
