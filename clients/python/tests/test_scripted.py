@@ -1,6 +1,7 @@
 """What a real daemon does not do on demand, and what the client refuses by itself."""
 
 import contextlib
+import io
 import json
 import queue
 import re
@@ -230,6 +231,9 @@ class Scripted(unittest.TestCase):
             client.put("a", "", if_absnet=True)  # type: ignore[call-arg]
         with self.assertRaisesRegex(TypeError, "timeout"):
             client.lock("a", timeout=1)  # type: ignore[call-arg]
+        for text in io.StringIO("backup"), "today.backup":
+            with self.assertRaisesRegex(TypeError, "binary mode"):
+                client.restore(text)  # type: ignore[arg-type]
 
     def test_blocking_classes_offer_all_that_their_twins_do(self) -> None:
         def public(name: str) -> list[str]:

@@ -131,6 +131,8 @@ class AdminRequests:
 
     async def restore(self, backup: bytes | Iterable[bytes]) -> RestoreAnswer:
         """Replaces all keys without a lease by those of a backup, such as an open binary file."""
+        if isinstance(backup, str | io.TextIOBase):
+            raise TypeError('a backup is not text: open its file in binary mode, with "rb"')
         call = self._daemon.call("PUT", "/v1/backup").within(_RESTORE_TIMEOUT)
         if isinstance(backup, io.BufferedIOBase | io.RawIOBase):
             # Iterating over a file would send a chunk for each line feed.
