@@ -135,9 +135,9 @@ impl Bindings {
             log::warn!(
                 leases = checked_leases.unknown,
                 recognizable = checked_leases.recognizable.len(),
-                "cannot find the processes of some leases, which expire unless their process is \
-                 recognizable and sends a request: if this daemon runs in a container, start it \
-                 with --pid=host"
+                "cannot find the processes of some leases after the restart. These leases will \
+                 expire, unless the daemon recognizes the process by its next request. If this \
+                 daemon runs in a container, start it with --pid=host"
             );
         }
     }

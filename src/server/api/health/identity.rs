@@ -141,8 +141,8 @@ fn replaced(status: &NodeStatus, expecting_successor: Option<&String>) -> Option
         }
     };
     Some(format!(
-        "{cause}, as when voters return with the volumes that they had before a replacement; a \
-         leader would take them back, so if there is none, start them on their newest volumes, or \
+        "{cause}, and there is no leader to repair that. Voters have probably started on the \
+         volumes that they had before they were replaced: start them on their newest volumes, or \
          see \"Quorum lost for good\" in docs/operations/recovery.md"
     ))
 }

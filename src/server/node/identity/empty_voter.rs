@@ -101,11 +101,11 @@ impl fmt::Display for Obstacle {
             ),
             Self::NotReplaced(name) => write!(
                 f,
-                "this node is empty, and waits for the leader to put it in place of the old \
-                 {name}: that one must be stopped, this one reachable, and a majority of the \
-                 voters running with their data; if volumes are not mounted, mount them and \
-                 restart the daemons; {NO_MAJORITY}; if {name} was demoted, run `quorumctl members \
-                 replace {name}` on a voter"
+                "this node is empty, and waits for the leader to replace the old {name} with it. \
+                 Check that the old {name} is stopped, that the leader can reach this node, and \
+                 that a majority of the voters are running with their data. If volumes are not \
+                 mounted, mount them and restart the daemons; {NO_MAJORITY}. If {name} was \
+                 demoted, run `quorumctl members replace {name}` on a voter"
             ),
             Self::Forbidden => write!(
                 f,

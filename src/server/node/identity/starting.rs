@@ -85,11 +85,11 @@ impl StartPhase {
             ),
             Self::DataLost { name } => format!(
                 "waiting to be added: the data directory is empty, but this host is not new, and \
-                 no member of its cluster answers; if its volume is not mounted, mount it and \
-                 restart this daemon; only if no host has its data any more, run `quorumctl \
+                 no member of its cluster answers. If its volume is not mounted, mount it and \
+                 restart this daemon. Only if all hosts have lost their data, run `quorumctl \
                  backup restore FILE` on the host that ran `quorumd init`, or `quorumctl \
-                 bootstrap` to begin an empty cluster; {NO_MAJORITY}; otherwise start the other \
-                 members, and run on a voter: quorumctl members replace {name}"
+                 bootstrap` to begin an empty cluster; {NO_MAJORITY}. In any other case, start the \
+                 other members, and run on a voter: quorumctl members replace {name}"
             ),
             Self::EmptyVoter(obstacle) => obstacle.to_string(),
             Self::Joining { reason } => format!("cannot join yet: {reason}"),
@@ -106,10 +106,10 @@ impl StartPhase {
                  on a voter: {command}"
             ),
             Self::WaitingToBeAdded { by, replaces: false, command } => format!(
-                "waiting to be added: {by} does not know this node yet; after `quorumd join`, the \
-                 leader adds it as soon as it reaches this node, unless the join was cancelled or \
-                 has expired; otherwise, with --voter if this node is to vote, run on a voter: \
-                 {command}"
+                "waiting to be added: {by} does not know this node yet. If you ran `quorumd join`, \
+                 the leader adds this node as soon as it can reach it. If you did not, or the join \
+                 was cancelled or has expired, add the node yourself (append --voter to make it a \
+                 voter); run on a voter: {command}"
             ),
         }
     }
