@@ -676,7 +676,7 @@ fn a_missing_section_opens_nothing_until_a_reload_is_requested() {
     let mut cluster = open_cluster(RULES);
     let node = &cluster.nodes[0];
     fs::write(&node.config, fs::read_to_string(&node.config).unwrap().replace(RULES, "")).unwrap();
-    wait_until("the file is refused", || node.log().contains("`access` is gone").then_some(()));
+    node.until_logged("`access` is gone");
     assert_eq!(rules_of(node), ["web", "team", "unit", "both"]);
 
     cluster.nodes[0].kill();
@@ -716,7 +716,7 @@ fn check_reload_and_the_log_say_that_a_first_rule_ends_the_rights_of_the_group()
     let said = warnings(&access);
     let lost = "has lost its default rights";
     assert!(said.iter().all(|text| text.contains(lost)), "{said:?}");
-    wait_until("the daemon logs it", || node.log().contains(lost).then_some(()));
+    node.until_logged(lost);
 
     for (number, line) in said[0].lines().enumerate() {
         let advised = line.rsplit('`').nth(1).unwrap();

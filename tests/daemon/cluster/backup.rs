@@ -138,12 +138,10 @@ fn restore_replaces_all_keys_and_disturbs_no_lock() {
 }
 
 /// Begins a restore, and sends the first half of the file.
-fn send_half(socket: &Path, file: &[u8]) -> UnixStream {
+fn send_half(socket: &Path, target: &str, file: &[u8]) -> UnixStream {
     let mut connection = UnixStream::connect(socket).unwrap();
-    let head = format!(
-        "PUT /v1/backup?timeout=30s HTTP/1.1\r\nHost: q\r\nContent-Length: {}\r\n\r\n",
-        file.len()
-    );
+    let head =
+        format!("PUT {target} HTTP/1.1\r\nHost: q\r\nContent-Length: {}\r\n\r\n", file.len());
     connection.write_all(head.as_bytes()).unwrap();
     connection.write_all(&file[..file.len() / 2]).unwrap();
     connection
@@ -156,7 +154,7 @@ fn restore_goes_on_when_the_leader_is_killed() {
     let [node, other] = cluster.others(leader);
     cluster.nodes[node].put("old", "1").expect(201);
     let file = large_backup(20_000);
-    let mut connection = send_half(cluster.socket(node), &file);
+    let mut connection = send_half(cluster.socket(node), "/v1/backup?timeout=30s", &file);
     cluster.nodes[leader].kill();
     assert_eq!(keys(cluster.socket(node)), pairs(&[("old", "1")]), "nothing has changed yet");
     connection.write_all(&file[file.len() / 2..]).unwrap();
@@ -196,7 +194,7 @@ fn wrong_and_interrupted_backups_change_nothing() {
         assert!(code == Some(1) && error.contains(why), "{error}");
     }
     // A client that disconnects in the middle.
-    drop(send_half(socket, &whole));
+    drop(send_half(socket, "/v1/backup", &whole));
     assert_eq!(keys(socket), pairs(&[("a", "1")]));
     assert_eq!(get(socket, "/v1/status").json()["epoch"], epoch);
 
@@ -228,8 +226,8 @@ fn an_abandoned_restore_that_is_read_late_displaces_no_other() {
 
     // Half of this file exceeds the socket's buffer, so the daemon has begun to restore it.
     let file = large_backup(40_000);
-    let mut connection = send_half(socket, &file);
-    let abandoned = send_half(socket, &large_backup(2_500));
+    let mut connection = send_half(socket, "/v1/backup", &file);
+    let abandoned = send_half(socket, "/v1/backup", &large_backup(2_500));
     abandoned.shutdown(std::net::Shutdown::Write).unwrap();
 
     // A whole upload waits only for its timeout, so it cannot take effect much later.

@@ -93,9 +93,10 @@ fn long_memory_returns_on_a_member_that_learns_of_the_deletion_from_a_snapshot()
     wait_within(RETURNED_WITHIN, "the leader has saved the deletion", || {
         has_saved_all_entries(leader).then_some(())
     });
+    let earlier = lagging.log();
     lagging.signal(Signal::CONT);
     cluster.until_states_agree();
-    lagging.until_logged("a state from the leader was installed");
+    lagging.until_logged_after(&earlier, "a state from the leader was installed");
     assert_memory_returns(lagging, idle_bytes);
 }
 
@@ -113,9 +114,10 @@ fn long_keys_are_repacked_after_a_deletion_that_is_replayed_at_startup() {
     });
     delete_and_forget_most_keys(node);
     assert!(node.stop().success());
+    let earlier = node.log();
     cluster.restart_node(0);
     wait_within(RETURNED_WITHIN, "the keys are repacked", || {
-        cluster.nodes[0].log().contains("repacked the remaining keys").then_some(())
+        cluster.nodes[0].log().strip_prefix(&earlier)?.find("repacked the remaining keys")
     });
 }
 

@@ -42,8 +42,15 @@ impl Service {
     /// Waits for a line of the log that contains both texts.
     #[track_caller]
     pub fn until_logged(&self, entry: &str, text: &str) {
+        self.until_logged_after("", entry, text);
+    }
+
+    /// Like [`Self::until_logged`], but skips the lines in `earlier`, a result of [`Self::log`].
+    #[track_caller]
+    fn until_logged_after(&self, earlier: &str, entry: &str, text: &str) {
         wait_until(&format!("{entry} {text:?} is in the log"), || {
             let log = self.log();
+            let log = log.strip_prefix(earlier)?;
             log.lines().any(|line| line.contains(entry) && line.contains(text)).then_some(())
         });
     }
@@ -125,8 +132,9 @@ fn a_key_reaches_its_file_on_every_host() {
     let path = out(&cluster.nodes[1], "one");
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o604);
     // The file outlives its key.
+    let earlier = services[1].log();
     ask(cluster.socket(0), "DELETE /v1/kv/app/one", &[], b"").expect(200);
-    services[1].until_logged("files.one", "does not exist");
+    services[1].until_logged_after(&earlier, "files.one", "does not exist");
     assert!(path.exists());
 }
 
@@ -278,8 +286,9 @@ fn the_last_good_file_stays_without_a_quorum() {
     cluster.run(0);
     wait_for(Duration::from_millis(1_500), "several election timeouts pass");
     assert_eq!(stamp(&out(&cluster.nodes[0], "one")), before);
+    let earlier = service.log();
     cluster.run(1);
-    service.until_logged("files.one", "up to date again");
+    service.until_logged_after(&earlier, "files.one", "up to date again");
     cluster.nodes[0].put("app/one", "better").expect(200);
     until_file(&cluster.nodes[0], "one", "better");
 }

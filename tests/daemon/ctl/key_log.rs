@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::api::access::{Caller, can_send_as_other_users, open_cluster};
 use crate::ctl::cli::{expect_failure, expect_success};
 use crate::locks::lock_guarantee::{lead, with_preload};
-use crate::support::harness::{Cluster, Options, Port, has, wait_until};
+use crate::support::harness::{Cluster, Node, Options, Port, has, wait_until};
 use crate::support::http::{ask, get, post, put, request, send};
 
 /// Returns these fields of each change of a key.
@@ -139,7 +139,8 @@ fn the_user_is_the_caller_on_the_socket_and_on_the_etcd_port() {
 
 #[test]
 fn forget_is_completed_after_its_timeout() {
-    check_delayed_forget(|socket| {
+    check_delayed_forget(|node| {
+        let socket = &node.socket;
         let response = ask(socket, "DELETE /v1/log/password?timeout=2s", &[], b"").expect(504);
         assert_eq!(response.code(), "outcome_unknown");
     });
@@ -147,7 +148,8 @@ fn forget_is_completed_after_its_timeout() {
 
 #[test]
 fn forget_is_completed_after_its_caller_has_left() {
-    check_delayed_forget(|socket| {
+    check_delayed_forget(|node| {
+        let socket = &node.socket;
         let revision = get(socket, "/v1/log/password").json()["revision"].take();
         let applied = wait_until("the status shows the last write", || {
             let status = get(socket, "/v1/status").json();
@@ -155,16 +157,13 @@ fn forget_is_completed_after_its_caller_has_left() {
         });
         let _connection = send(socket, &request("DELETE /v1/log/password", &[], b"")).unwrap();
         wait_until("the compaction is in the log", || {
-            let metrics = get(socket, "/metrics").text();
-            let last =
-                metrics.lines().find_map(|it| it.strip_prefix("quorumd_raft_last_index "))?;
-            (last.parse::<u64>().unwrap() > applied).then_some(())
+            (node.metric("quorumd_raft_last_index") > applied).then_some(())
         });
     });
 }
 
 /// Calls `forget` while the only follower responds to heartbeats, but its disk delays all writes.
-fn check_delayed_forget(forget: impl FnOnce(&Path)) {
+fn check_delayed_forget(forget: impl FnOnce(&Node)) {
     if !has(&["cc"]) {
         return;
     }
@@ -176,7 +175,7 @@ fn check_delayed_forget(forget: impl FnOnce(&Path)) {
     put(socket, "/v1/kv/password", "new").expect(200);
 
     std::fs::write(&hangs, "").unwrap();
-    forget(socket);
+    forget(&cluster.nodes[1]);
     std::fs::remove_file(hangs).unwrap();
 
     wait_until("only the current value is left", || {

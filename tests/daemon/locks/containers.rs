@@ -140,7 +140,7 @@ fn a_daemon_in_its_own_pid_namespace_recognizes_holders_after_a_restart() {
     let mut on_the_host = Command::new("env");
     on_the_host.env("QUORUMD_SOCKET", &node.socket);
     let mut holder = Holder::start(node, on_the_host);
-    wait_until("the daemon warns", || node.log().find("--pid=host"));
+    node.until_logged("--pid=host");
     for by in [Signal::TERM, Signal::KILL] {
         stop(daemon, by);
         daemon = contained_daemon(node);

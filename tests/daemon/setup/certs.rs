@@ -221,6 +221,7 @@ fn unusable_certificate_files_are_refused_until_they_are_corrected() {
     write_authorities(node, &[authority]);
     reissue(node, authority);
     until_files_are_accepted(node);
+    node.until_logged("has expired");
     let log = node.log();
     assert_eq!(count_in_log(&log, "has expired"), 1, "each reason is logged once:\n{log}");
 }
@@ -250,17 +251,16 @@ fn settings_are_reloaded_completely_or_not_at_all() {
     replace(&config, &base.replace("level: info", "level: warn"));
     until_files_are_used(node);
     node.put("a", &big).expect(200);
-    let lines = count_in_log(&node.log(), "reloaded");
+    // Only requested reloads log this, so no late line about an earlier change is counted.
+    let idle_reloads = || count_in_log(&node.log(), "reloaded: nothing has changed");
     reload(node);
-    assert_eq!(count_in_log(&node.log(), "reloaded"), lines, "the level `warn` hides this line");
+    assert_eq!(idle_reloads(), 0, "the level `warn` hides this line");
     replace(&config, &base);
     until_files_are_used(node);
+    wait_until("the level `info` shows the line", || (idle_reloads() == 1).then_some(()));
     // SIGHUP reads the file too, and does not end the daemon.
-    let before = count_in_log(&node.log(), "reloaded: nothing has changed");
     node.signal(Signal::HUP);
-    wait_until("the node has reloaded its files", || {
-        (count_in_log(&node.log(), "reloaded: nothing has changed") > before).then_some(())
-    });
+    wait_until("the node has reloaded its files", || (idle_reloads() == 2).then_some(()));
 
     // The daemon also reads the token of its TCP port again.
     let passes = |letter: &str| {
@@ -332,9 +332,7 @@ fn expiring_certificate_is_reported_by_check_status_metrics_and_log() {
     let node = &cluster.nodes[0];
     wait_until("the status warns about the certificate", || health(node, "certificate_expires"));
     assert_eq!(health(node, "ca_expires"), None, "the authority is valid for years");
-    wait_until("the log warns about the certificate", || {
-        node.log().contains("is valid until").then_some(())
-    });
+    node.until_logged("is valid until");
     let metrics = String::from_utf8(get(&node.socket, "/metrics").body).unwrap();
     for kind in ["own", "authority"] {
         let line = metrics.lines().find(|line| {

@@ -577,7 +577,15 @@ impl Node {
     /// explains. The log also has the lines of earlier runs.
     #[track_caller]
     pub fn until_logged(&self, words: &str) {
-        wait_until(&format!("{} logs {words:?}", self.name), || self.log().find(words));
+        self.until_logged_after("", words);
+    }
+
+    /// Like [`Self::until_logged`], but skips the lines in `earlier`, a result of [`Self::log`].
+    #[track_caller]
+    pub fn until_logged_after(&self, earlier: &str, words: &str) {
+        wait_until(&format!("{} logs {words:?}", self.name), || {
+            self.log().strip_prefix(earlier)?.find(words)
+        });
     }
 
     pub fn signal(&self, sent: Signal) {

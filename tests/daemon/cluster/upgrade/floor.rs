@@ -290,7 +290,7 @@ fn a_peer_that_reads_only_format_7_is_refused_as_too_old() {
     };
 
     assert!(!is_accepted(FLOOR - 1));
-    wait_until("the refusal is logged", || cluster.nodes[0].log().find("too old"));
+    cluster.nodes[0].until_logged("too old");
     assert!(is_accepted(FLOOR));
 }
 

@@ -361,11 +361,14 @@ fn a_link_outlasts_a_member_that_pauses_before_it_reads_the_hello() {
 fn replacements_that_stall_too_become_rare_and_are_logged_once() {
     let Some(site) = Site::without_agent() else { return };
     let leader = site.leader();
+    // The leader has logged this already if it started before another voter.
+    let failures = || site.log(leader).matches("no link to peer").count();
+    let earlier = failures();
     filter(&format!("oifname p{} ip length > 1150 drop", (leader + 1) % VOTERS));
     put(site.socket(leader), "/v1/kv/large", &"v".repeat(3_000)).expect(201);
     wait_until("a connection is left for the kernel to end", || {
         assert!(site.log(leader).matches("delivers nothing").count() <= 1);
-        site.log(leader).contains("no link to peer").then_some(())
+        (failures() > earlier).then_some(())
     });
 
     filter("");

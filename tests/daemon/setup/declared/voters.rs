@@ -115,12 +115,13 @@ fn a_wrong_secret_or_list_is_named_and_matters_only_without_data() {
     fleet.run_all();
     for (secret, words) in [("other", "is not the current secret"), ("missing", "cannot be read")] {
         fleet.voters[2].stop();
+        let earlier = fleet.voters[2].log();
         fleet.run_with(2, without_last, secret);
         fleet.voters[2].until_ready();
         until_problem(&fleet.voters[2], "secret_outdated", words);
-        fleet.voters[2].until_logged(words);
+        fleet.voters[2].until_logged_after(&earlier, words);
+        fleet.voters[2].until_logged_after(&earlier, "but `voters` lists q1, q2");
     }
-    fleet.voters[2].until_logged("but `voters` lists q1, q2");
 }
 
 #[test]

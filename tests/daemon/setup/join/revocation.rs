@@ -97,7 +97,7 @@ fn revoking_a_token_cancels_only_its_pending_joins() {
     assert!(late.contains("quorumctl members remove"), "{late}");
 
     for action in ["created the learner join token", "revoked the join token", "began to rotate"] {
-        wait_until(action, || hosts.nodes[0].log().find(&format!("operator action: {action}")));
+        hosts.nodes[0].until_logged(&format!("operator action: {action}"));
     }
     assert!(!hosts.nodes[0].log().contains(kept.trim()));
 }
@@ -133,9 +133,7 @@ fn a_cancelled_host_can_use_neither_its_token_nor_the_join_of_its_successor() {
     hosts.nodes[old].run();
     let (token, address) = (hosts.token(0, &[]), hosts.nodes[old].port.address.to_string());
     join(&mut hosts, "web2", &token, &["--advertise", &address]);
-    wait_until("the leader has dialed the cancelled host", || {
-        hosts.nodes[0].log().contains("does not have the key that joined").then_some(())
-    });
+    hosts.nodes[0].until_logged("does not have the key that joined");
     assert_eq!(hosts.members(0).len(), 1);
 }
 

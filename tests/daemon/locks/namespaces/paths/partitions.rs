@@ -83,10 +83,10 @@ fn one_end_of_each_link_begins_a_handshake() {
 fn a_link_returns_even_if_the_end_that_has_dialed_it_no_longer_can() {
     let Some(site) = Site::without_agent() else { return };
     let dialer = (0..VOTERS).max_by_key(|host| dialed_by(*host).len()).unwrap();
+    let losses = || site.log(dialer).matches("a peer is down").count();
+    let earlier = losses();
     site.cluster.net.cut(dialer);
-    wait_until("its links have ended", || {
-        (site.log(dialer).matches("a peer is down").count() >= 2).then_some(())
-    });
+    wait_until("its links have ended", || (losses() >= earlier + 2).then_some(()));
 
     filter(&format!("iifname p{dialer} {DIAL} drop"));
     site.cluster.net.heal(dialer);
@@ -111,11 +111,11 @@ fn each_agent_begins_one_handshake() {
         site.cluster.hosts.push(start_agent(home.path().to_owned()));
     }
 
+    let losses = |agent| site.log(agent).matches("it does not respond").count();
+    let earlier = Vec::from_iter((AGENT..AGENT + AGENTS).map(|agent| (agent, losses(agent))));
     filter(PARTITION);
-    for agent in AGENT..AGENT + AGENTS {
-        wait_until("the agent gives its member up", || {
-            site.log(agent).contains("it does not respond").then_some(())
-        });
+    for (agent, earlier) in earlier {
+        wait_until("the agent gives its member up", || (losses(agent) > earlier).then_some(()));
     }
     let handshakes = handshakes_after_repair(7403, PATIENCE);
     assert!(handshakes <= AGENTS, "{handshakes} handshakes for {AGENTS} agents");
