@@ -165,6 +165,7 @@ impl Raft {
 
                 if granted {
                     self.yield_pre_vote((last_term, last_index, from));
+                    self.give_head_start();
                 } else {
                     self.repeat_pre_vote(from);
                 }
@@ -382,6 +383,18 @@ impl Raft {
             && let State::Candidate(own) | State::PreCandidate(own) = &mut self.state
         {
             own.pre_votes.clear();
+        }
+    }
+
+    /// Postpones a campaign that is about to begin, after this node has granted a pre-vote. The
+    /// rival refuses this node while it writes its own vote, but among five voters the others would
+    /// not. Both would then request votes at the same moment. The delay is short, because the rival
+    /// may be unable to win.
+    fn give_head_start(&mut self) {
+        let jitter = self.options.campaign_jitter;
+        if self.next_deadline().is_some_and(|deadline| deadline < self.now + jitter) {
+            let later = self.turn_between(jitter, jitter.times(2));
+            self.set_campaign_deadline(later);
         }
     }
 
