@@ -389,11 +389,11 @@ impl Raft {
     /// Postpones a campaign that is about to begin, after this node has granted a pre-vote. The
     /// rival refuses this node while it writes its own vote, but among five voters the others would
     /// not. Both would then request votes at the same moment. The delay is short, because the rival
-    /// may be unable to win.
+    /// may be unable to win. A witness still comes after the other voters.
     fn give_head_start(&mut self) {
         let jitter = self.options.campaign_jitter;
-        if self.next_deadline().is_some_and(|deadline| deadline < self.now + jitter) {
-            let later = self.turn_between(jitter, jitter.times(2));
+        let later = self.turn_between(jitter, jitter.times(2));
+        if self.next_deadline().is_some_and(|deadline| deadline < later) {
             self.set_campaign_deadline(later);
         }
     }
