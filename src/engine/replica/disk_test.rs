@@ -77,6 +77,8 @@ fn a_write_that_waits_behind_a_slow_one_does_not_hang() {
     assert_eq!(cluster.leader(), Some(leader));
 }
 
+caught_by!(QueuedWriteHangs, a_write_that_waits_behind_a_slow_one_does_not_hang());
+
 /// Nobody else could take their locks, so that stopping the holders would gain nothing.
 #[test]
 fn holders_go_on_while_full_disks_let_nothing_commit() {
