@@ -77,7 +77,7 @@ async fn an_unconfirmed_address_outlasts_an_election_but_never_meets_its_success
             stays_until = end - millis(20);
             now += renewal.again_after;
         }
-        // `docs/operations/failover.md`: an election interrupts renewals for at most 1.32 s.
+        // `docs/internals/supervisor.md`: an election interrupts renewals for at most 1.32 s.
         assert!(stays_until > millis(1_470), "{length:?}: gone after {stays_until:?}");
     }
 }

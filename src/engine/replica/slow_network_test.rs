@@ -211,7 +211,7 @@ fn renewal_time_is_two_round_trips() {
     assert_eq!(cluster.replicas[&holder].status().renewal_time, Some(STEP.times(2)));
 }
 
-/// Checks the table in `docs/operations/failover.md`, with round trips of 10 ms and fsyncs of 50
+/// Checks the table in `docs/internals/supervisor.md`, with round trips of 10 ms and fsyncs of 50
 /// ms. `supervisor/slew_test.rs` checks that a virtual IP outlasts this time.
 #[test]
 fn election_interrupts_renewals_for_at_most_1320_ms() {

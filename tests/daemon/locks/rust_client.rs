@@ -234,7 +234,7 @@ fn the_smallest_ttl_is_granted_and_outlasts_an_election_at_the_default_timings()
     let mut candidate = client.candidate("e");
     let leadership = runtime.block_on(candidate.lead_with_ttl(grace, ttl, wait)).unwrap().unwrap();
 
-    // "Margin during a leader election" in docs/operations/failover.md has these terms.
+    // "Margin during a leader election" in docs/internals/supervisor.md has these terms.
     let raft = quorumd::engine::raft::Options::default();
     let silence = raft.election_timeout.times(3).divided_by(2) + raft.campaign_jitter.times(2);
     assert!(leadership.tolerated_outage() >= silence.as_duration() + Duration::from_millis(200));

@@ -17,7 +17,7 @@ _RENEW_WITHIN_MS = 4000
 # Bounds the time until a leader learns of a move or a pause.
 _RENEW_EVERY_MAX_MS = 500
 # How long a Raft election interrupts renewals at the default timings: 1.5 election timeouts, the
-# delay of a witness, three fsyncs and five round trips (docs/operations/failover.md).
+# delay of a witness, three fsyncs and five round trips (docs/internals/supervisor.md).
 _ELECTION_MS = 1200
 # Sidecars refuse a shorter TTL.
 _TTL_MIN_MS = 2000

@@ -94,7 +94,7 @@ pub(crate) enum SenderState {
 /// The time after which a voter requests the ages of all leases again.
 const AGES_INTERVAL: Span = Span::from_millis(500);
 /// Number of keepalives within the shortest time to live that depends on them. What has passed
-/// since the last one is missing during an election: see `docs/operations/failover.md`.
+/// since the last one is missing during an election: see `docs/internals/supervisor.md`.
 const KEEPALIVES_PER_TTL: u64 = 10;
 /// The time without a response after which a keepalive counts as lost and is forgotten.
 const FORGET_AFTER: Span = Span::from_secs(30);
