@@ -246,6 +246,11 @@ impl LockOrder {
                 );
                 queue.last = token;
                 queue.places.push(SeenPlace::of(&event.record));
+
+                // A new token grants nothing, so a waiter must still claim its turn.
+                if former.is_some_and(|former| self.unclaimed.remove(&former)) {
+                    self.unclaimed.insert(token);
+                }
             }
             (EventKind::Put, _) => {
                 let seen = SeenPlace::of(&event.record);
