@@ -81,7 +81,7 @@ macro_rules! ensure {
 /// Number of seeds in each test run. They are the same every time.
 const SEEDS: u64 = 70;
 /// The first of them. Divergence is rare, and these seeds reach it several times.
-const FIRST_SEED: u64 = 281;
+const FIRST_SEED: u64 = 1;
 /// Number of random seeds in each test run.
 const FRESH_SEEDS: u64 = 3;
 
