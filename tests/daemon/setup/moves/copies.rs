@@ -153,6 +153,8 @@ fn a_voter_that_copies_have_stopped_names_them_and_returns() {
     lan.let_copies_in();
     let advice = "q2 at 10.77.0.6 (earlier at 10.77.0.2). If copies of the volumes have run";
     until_problem(&lan.hosts[2], "history_lost", advice);
+    // One copy is enough for that problem, but only its own copy's link keeps an original out.
+    lan.until_linked(2);
 
     routes_to_q1_and_q2(2, "delete");
     lan.hosts[1].stop();
