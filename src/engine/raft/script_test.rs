@@ -6,10 +6,10 @@
 //!
 //! Commands (`N` is a node; times are milliseconds of one common clock):
 //!
-//! - `cluster 1/2/3 [outgoing=..] [learners=..] [window=..] [batch=..] [pause=micros]` starts nodes
-//!   with empty logs. `node N voters=.. [log=1/1/2] [term=..] [vote=..] [commit=..] [applied=..]
-//!   [start=index@term] [config3="voters;outgoing;learners"]` starts one node with a log; `config3`
-//!   makes its entry 3 a configuration.
+//! - `cluster 1/2/3 [outgoing=..] [learners=..] [witness=N] [window=..] [batch=..] [pause=micros]`
+//!   starts nodes with empty logs. `node N voters=.. [log=1/1/2] [term=..] [vote=..] [commit=..]
+//!   [applied=..] [start=index@term] [config3="voters;outgoing;learners"]` starts one node with a
+//!   log; `config3` makes its entry 3 a configuration.
 //! - `timeout N` advances the clock to the deadline of `N` and runs only its timers. `wait MS` lets
 //!   time pass and runs the timers of all nodes when they are due. `late N MS` lets time pass first
 //!   and then runs only the timers of `N`.
@@ -68,6 +68,7 @@ struct Script {
     options: Options,
     /// The pause after a round of appends, for each learner in it. Zero unless a script sets it.
     pause: Span,
+    witness: Option<NodeId>,
     machines: BTreeMap<NodeId, Machine>,
     network: Vec<Message>,
     cut: BTreeSet<(NodeId, NodeId)>,
@@ -268,6 +269,7 @@ impl Script {
         if let Some(bytes) = args.take_key("uncommitted") {
             self.options.uncommitted_bytes_max = bytes.parse()?;
         }
+        self.witness = opt_id(args, "witness")?;
         let voters = args.next_pos().ok_or("which voters?")?;
         let outgoing = args.take_key("outgoing").unwrap_or("");
         let learners = args.take_key("learners").unwrap_or("");
@@ -322,6 +324,7 @@ impl Script {
     fn start(&mut self, node: NodeId) -> Outcome<()> {
         let (now, mut options) = (self.now, self.options.clone());
         options.learner_pause = self.pause;
+        options.is_witness = self.witness == Some(node);
         // A round number keeps the times in scripts easy to follow.
         options.election_timeout = Span::from_secs(1);
         let machine = self.machine(node)?;
