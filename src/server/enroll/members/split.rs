@@ -79,7 +79,8 @@ async fn watch_declared(node: &Node, was_split: &AtomicBool) {
     loop {
         // Any member may have blocked the cluster, and this one may learn of that much later.
         was_split.fetch_or(split_block(node).is_some(), Ordering::SeqCst);
-        let status = node.status();
+        // A restore protects the cluster, and the cached status may not show it yet.
+        let status = node.current_status();
         let facts = Declared {
             first_epoch,
             epoch: status.epoch,
