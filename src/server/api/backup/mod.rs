@@ -26,7 +26,7 @@ use quorumd_support::os::{millis_since_1970, random_u64};
 use crate::api::context::Context;
 use crate::api::context::page::{count_keys, read_page};
 use crate::api::rights::restore_wait;
-use crate::api::rights::split::end_split_block;
+use crate::enroll::end_split_block;
 use crate::host::RequiredRight;
 use crate::node::{Clock, Consistency};
 use crate::sidecar::http::body::RequestBody;
@@ -224,7 +224,7 @@ impl Upload {
         }
         match self.context.accepted_outcome(outcome)? {
             Outcome::Done { revision } => {
-                end_split_block(&self.context.node, timeout).await;
+                end_split_block(&self.context.node).await;
                 Ok((keys, revision))
             }
             _ => Err(RequestError::OutcomeUnknown.into()),

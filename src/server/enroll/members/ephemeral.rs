@@ -11,12 +11,11 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quorumd_base::{DRAINED_KEY, NodeId, Revision, Span, limits, log};
-use quorumd_client::messages::Drained;
 use quorumd_engine::replica::RequestError;
 
 use super::{leftovers, membership, silence};
 use crate::enroll::state::records::{EPHEMERAL, EphemeralRecord, JOINS, JoinRecord};
-use crate::enroll::state::store::{Change, Stored, find, list, wait_until_current};
+use crate::enroll::state::store::{Change, Stored, drained, find, list, wait_until_current};
 use crate::node::{Node, NodeStatus, WantedMembers, sleep_at_most};
 
 /// Wait between two checks.
@@ -78,10 +77,6 @@ pub(crate) fn restore_drain(change: Change, node: &Node, key: &str) -> Change {
     let Stored { record: mut drained, revision } = drained(node);
     drained.hosts.insert(name, since);
     change.only_if(DRAINED_KEY, revision).put(DRAINED_KEY, &drained)
-}
-
-fn drained(node: &Node) -> Stored<Drained> {
-    find(node, DRAINED_KEY).unwrap_or(Stored { record: Drained::default(), revision: Revision(0) })
 }
 
 /// Takes the mark from the learners that an operator is about to remove, so that they stay out.

@@ -1,5 +1,5 @@
 //! Blocks a new cluster that has taken the place of another one: gathers the facts for
-//! `node/split_brain/second.rs`, and records its verdict in the store.
+//! `node/split_brain/second.rs`, and records its verdict in the store. A restore ends the block.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
-use crate::enroll::state::store::{Change, Stored, find, now_ms};
+use crate::enroll::state::store::{Change, Stored, drained, now_ms};
 use crate::node::split_brain::second::{
     Declared, DeclaredVerdict, LoneNode, LoneVerdict, RESOLVED_WITHIN,
 };
@@ -61,8 +61,9 @@ async fn watch_lone_node(
             LoneVerdict::Block { dialer } => {
                 was_split.store(true, Ordering::SeqCst);
                 // The key stays after `undrain`, so that a node is blocked only once.
-                let was_blocked = find::<Drained>(node, DRAINED_KEY).is_some();
-                if was_blocked || block(node, lone_node_reason(dialer, &status.name)).await {
+                let seen = drained(node);
+                let was_blocked = seen.revision != Revision(0);
+                if was_blocked || block(node, seen, lone_node_reason(dialer, &status.name)).await {
                     return;
                 }
             }
@@ -77,9 +78,11 @@ async fn watch_lone_node(
 async fn watch_declared(node: &Node, was_split: &AtomicBool) {
     let Some(first_epoch) = node.first_epoch() else { return };
     loop {
+        // The record is read before the epoch, which must not come from the cached status. So a
+        // verdict that misses a restore has missed what `end_split_block` writes after it.
+        let seen = drained(node);
         // Any member may have blocked the cluster, and this one may learn of that much later.
-        was_split.fetch_or(split_block(node).is_some(), Ordering::SeqCst);
-        // A restore protects the cluster, and the cached status may not show it yet.
+        was_split.fetch_or(seen.record.split.is_some(), Ordering::SeqCst);
         let status = node.current_status();
         let facts = Declared {
             first_epoch,
@@ -92,7 +95,7 @@ async fn watch_declared(node: &Node, was_split: &AtomicBool) {
 
         match facts.verdict(WallMillis(now_ms(node))) {
             DeclaredVerdict::Block if !was_split.load(Ordering::SeqCst) => {
-                let is_blocked = block(node, declared_reason(&status.name)).await;
+                let is_blocked = block(node, seen, declared_reason(&status.name)).await;
                 was_split.fetch_or(is_blocked, Ordering::SeqCst);
             }
             DeclaredVerdict::Block | DeclaredVerdict::Serve => {}
@@ -125,10 +128,10 @@ fn declared_reason(name: &str) -> String {
     )
 }
 
-/// Drains this node, and records why the cluster is blocked. Returns false if that has failed.
-async fn block(node: &Node, reason: String) -> bool {
-    let Stored { record: mut drained, revision } = find::<Drained>(node, DRAINED_KEY)
-        .unwrap_or(Stored { record: Drained::default(), revision: Revision(0) });
+/// Drains this node, and records why the cluster is blocked. Returns false if that has failed, as
+/// when the record has been written since it was `seen`.
+async fn block(node: &Node, seen: Stored<Drained>, reason: String) -> bool {
+    let Stored { record: mut drained, revision } = seen;
     drained.hosts.insert(node.status().name.clone(), now_ms(node));
     drained.split = Some(reason.clone());
 
@@ -142,9 +145,23 @@ async fn block(node: &Node, reason: String) -> bool {
     written == Ok(true)
 }
 
+/// Ends the block after a restore, which shows that this cluster is meant to replace the other one.
+/// If this fails, the status still names the command that ends the block.
+pub(crate) async fn end_split_block(node: &Node) {
+    if node.first_epoch().is_some() {
+        // A member that has not applied the restore may be about to block. This makes it fail.
+        let Stored { record, revision } = drained(node);
+        let rewrite = Change::default().only_if(DRAINED_KEY, revision).put(DRAINED_KEY, &record);
+        let _ = rewrite.submit_to(node).await;
+    }
+    if split_block(node).is_some() {
+        let _ = Change::default().put(DRAINED_KEY, &Drained::default()).submit_to(node).await;
+    }
+}
+
 /// Returns why this node serves no keys and grants no locks, if it is blocked.
 pub(crate) fn split_block(node: &Node) -> Option<String> {
-    find::<Drained>(node, DRAINED_KEY)?.record.split
+    drained(node).record.split
 }
 
 /// Says that a member of another cluster dials this node, if one does.

@@ -6,7 +6,8 @@
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use quorumd_base::{Revision, Span};
+use quorumd_base::{DRAINED_KEY, Revision, Span};
+use quorumd_client::messages::Drained;
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{
     Compare, CompareField, CompareOp, Operation, Outcome, Record, Selection, Txn, TxnOperation,
@@ -40,6 +41,11 @@ pub(crate) async fn wait_until_current(node: &Node) -> Result<(), RequestError> 
 pub(crate) fn find<T: DeserializeOwned>(node: &Node, key: &str) -> Option<Stored<T>> {
     let record = node.view().machine.get(key.as_bytes(), None).ok().flatten()?;
     Some(Stored { record: decode(&record.value)?, revision: record.mod_revision })
+}
+
+/// Returns the record of the drained hosts. Its revision is 0 if there is none.
+pub(crate) fn drained(node: &Node) -> Stored<Drained> {
+    find(node, DRAINED_KEY).unwrap_or(Stored { record: Drained::default(), revision: Revision(0) })
 }
 
 /// Returns all readable records under a prefix, as this node has them. The names are the keys

@@ -5,7 +5,7 @@ use std::fs;
 use super::{Fleet, ctl, lose_volume, until_doctor_says};
 use crate::setup::join::hosts::{problem, until_problem};
 use crate::support::harness::{Node, Process, quorumctl, wait_until};
-use crate::support::http::post;
+use crate::support::http::{ask, post, put};
 
 impl Fleet {
     /// Prepares other hosts with the same names and secret.
@@ -157,6 +157,26 @@ fn a_cluster_goes_on_if_it_is_older_or_restored_or_only_one_address_is_shared() 
     assert_eq!(problem(&newer.voters[0], "split_brain"), None);
     for fleet in [&older, &dialer, &newer, &restored] {
         lock(&fleet.voters[0], "x", 200);
+    }
+}
+
+#[test]
+fn a_block_that_was_decided_before_a_restore_fails_after_it() {
+    const TARGET: &str = "/v1/kv/_drained/hosts";
+    for drained in [None, Some(r#"{"hosts":{"app":1}}"#)] {
+        let fleet = Fleet::start(3);
+        let (restorer, late) = (&fleet.voters[0], &fleet.voters[1]);
+        let written = drained.map(|record| put(&restorer.socket, TARGET, record).expect(201));
+        let seen = written.as_ref().map(|answer| answer.header("etag").unwrap());
+        let backup = restorer.get("/v1/backup").expect(200).body;
+        ask(&restorer.socket, "PUT /v1/backup", &[], &backup).expect(200);
+
+        // This is the write of a member that has not applied the restore yet.
+        let unchanged = seen.map_or(("If-None-Match", "*"), |etag| ("If-Match", etag));
+        let block = br#"{"hosts":{},"split":"late"}"#;
+        ask(&late.socket, &format!("PUT {TARGET}"), &[unchanged], block).expect(412);
+        assert_eq!(late.get(TARGET).expect(200).text(), drained.unwrap_or(r#"{"hosts":{}}"#));
+        lock(late, "x", 200);
     }
 }
 
