@@ -224,7 +224,7 @@ impl Upload {
         }
         match self.context.accepted_outcome(outcome)? {
             Outcome::Done { revision } => {
-                end_split_block(&self.context.node).await;
+                end_split_block(&self.context.node, timeout).await;
                 Ok((keys, revision))
             }
             _ => Err(RequestError::OutcomeUnknown.into()),

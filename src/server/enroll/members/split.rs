@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quorumd_base::{DRAINED_KEY, Index, Revision, WallMillis, log};
+use quorumd_base::{DRAINED_KEY, Index, Revision, Span, WallMillis, log};
 use quorumd_client::messages::Drained;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
@@ -60,7 +60,7 @@ async fn watch_lone_node(
             LoneVerdict::Serve => drop(undecided.take()),
             LoneVerdict::Block { dialer } => {
                 was_split.store(true, Ordering::SeqCst);
-                // The key stays after `undrain`, so that a node is blocked only once.
+                // The key stays after `undrain` or a restore, so that a node is blocked only once.
                 let seen = drained(node);
                 let was_blocked = seen.revision != Revision(0);
                 if was_blocked || block(node, seen, lone_node_reason(dialer, &status.name)).await {
@@ -78,8 +78,8 @@ async fn watch_lone_node(
 async fn watch_declared(node: &Node, was_split: &AtomicBool) {
     let Some(first_epoch) = node.first_epoch() else { return };
     loop {
-        // The record is read before the epoch, which must not come from the cached status. So a
-        // verdict that misses a restore has missed what `end_split_block` writes after it.
+        // Read the record first, and then the epoch, uncached. If the epoch predates a restore, so
+        // does `seen`, and `end_split_block` makes the block fail.
         let seen = drained(node);
         // Any member may have blocked the cluster, and this one may learn of that much later.
         was_split.fetch_or(seen.record.split.is_some(), Ordering::SeqCst);
@@ -113,9 +113,9 @@ fn lone_node_reason(dialer: IpAddr, name: &str) -> String {
     format!(
         "{}. So it serves no keys, locks, services or jobs. To make it that member again, remove \
          its configuration and data, and join with a token from `quorumctl token create --replace \
-         {name}`. If the other cluster is gone for good, restore a backup or run `quorumctl \
-         undrain {name}`",
-        describe_dialer(dialer, name)
+         {name}`. If the other cluster is gone for good, restore a backup or run {}",
+        describe_dialer(dialer, name),
+        undrain(name)
     )
 }
 
@@ -124,8 +124,14 @@ fn declared_reason(name: &str) -> String {
         "this cluster has just bootstrapped itself at the addresses of an older one with the same \
          secret. So it serves no keys, locks, services or jobs. Stop its daemons, and mount the \
          old volumes or move the new data away. If the older cluster should go, stop it, and \
-         restore a backup or run `quorumctl undrain {name}`"
+         restore a backup or run {}",
+        undrain(name)
     )
+}
+
+/// Returns the end of a block's reason, which names the host that the block has drained.
+fn undrain(name: &str) -> String {
+    format!("`quorumctl undrain {name}`")
 }
 
 /// Drains this node, and records why the cluster is blocked. Returns false if that has failed, as
@@ -146,16 +152,25 @@ async fn block(node: &Node, seen: Stored<Drained>, reason: String) -> bool {
 }
 
 /// Ends the block after a restore, which shows that this cluster is meant to replace the other one.
-/// If this fails, the status still names the command that ends the block.
-pub(crate) async fn end_split_block(node: &Node) {
-    if node.first_epoch().is_some() {
-        // A member that has not applied the restore may be about to block. This makes it fail.
-        let Stored { record, revision } = drained(node);
-        let rewrite = Change::default().only_if(DRAINED_KEY, revision).put(DRAINED_KEY, &record);
-        let _ = rewrite.submit_to(node).await;
-    }
-    if split_block(node).is_some() {
-        let _ = Change::default().put(DRAINED_KEY, &Drained::default()).submit_to(node).await;
+///
+/// In a declared cluster, this writes the record even if there is no block. A member that has not
+/// applied the restore may be about to block, and the new revision makes its write fail.
+pub(crate) async fn end_split_block(node: &Node, timeout: Span) {
+    loop {
+        let Stored { mut record, revision } = drained(node);
+        match record.split.take() {
+            Some(reason) => record.hosts.retain(|host, _| !reason.ends_with(&undrain(host))),
+            None if node.first_epoch().is_some() => {}
+            None => return,
+        }
+
+        let change = Change::default().only_if(DRAINED_KEY, revision).put(DRAINED_KEY, &record);
+        match change.submit_within(node, timeout).await {
+            Ok(false) if drained(node).revision != revision => {}
+            Ok(_) => return,
+            // The status of a blocked cluster still names the command that ends the block.
+            Err(error) => return log::warn!(%error, "the restored cluster may be blocked"),
+        }
     }
 }
 

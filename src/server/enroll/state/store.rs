@@ -100,7 +100,16 @@ impl Change {
     /// Submits the change. Returns true if it was made, and false if a condition failed. After an
     /// error the change may have been made; the error says whether this is possible.
     pub(crate) async fn submit_to(self, node: &Node) -> Result<bool, RequestError> {
-        match node.submit(Operation::Txn(self.txn), None, TIMEOUT).await? {
+        self.submit_within(node, TIMEOUT).await
+    }
+
+    /// Like [`submit_to`](Self::submit_to), with the timeout of a caller's request.
+    pub(crate) async fn submit_within(
+        self,
+        node: &Node,
+        timeout: Span,
+    ) -> Result<bool, RequestError> {
+        match node.submit(Operation::Txn(self.txn), None, timeout).await? {
             Outcome::Txn { succeeded, .. } => Ok(succeeded),
             Outcome::Duplicate => Err(RequestError::OutcomeUnknown),
             _ => Ok(false),

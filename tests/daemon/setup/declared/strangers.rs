@@ -182,6 +182,24 @@ fn a_block_that_was_decided_before_a_restore_fails_after_it() {
 
 #[test]
 #[ignore = "slow"]
+fn a_restore_ends_the_block_and_keeps_the_drain_of_an_operator() {
+    let mut blue = Fleet::start(3);
+    let mut green = blue.twin(3);
+    green.run_all();
+    let node = &green.voters[0];
+    let drained = r#"{"hosts":{"app":1}}"#;
+    node.put("_drained/hosts", drained).expect(201);
+    let backup = node.get("/v1/backup").expect(200).body;
+    blue.move_names(&green.list());
+    until_problem(node, "split_cluster", "at the addresses of an older one");
+
+    ask(&node.socket, "PUT /v1/backup", &[], &backup).expect(200);
+    assert_eq!(node.get("/v1/kv/_drained/hosts").expect(200).text(), drained);
+    lock(node, "x", 200);
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_learner_keeps_running_at_the_recycled_address_of_another_clusters_learner() {
     let production = Fleet::start(3);
     let mut staging = production.twin(3);
