@@ -13,7 +13,7 @@ pub struct Drained {
     /// When each of them was drained, in milliseconds since 1970. All hosts share one key, so that
     /// two drains cannot each rely on the other's host.
     pub hosts: BTreeMap<String, u64>,
-    /// Why the only node has drained itself, and grants no locks
+    /// Why the cluster has blocked itself as a second one, and grants no locks
     /// (`server/enroll/members/split.rs`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<String>,

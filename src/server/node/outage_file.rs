@@ -24,10 +24,11 @@ fn read(data_dir: &Path) -> Option<Outages> {
 
 /// Writes the record, and returns the one that is then certainly on the disk.
 fn write(data_dir: &Path, outages: Outages, synced: Option<Outages>) -> io::Result<Outages> {
-    let text = format!("{:BYTES$}", serde_json::to_string(&outages)?);
+    let mut text = serde_json::to_vec(&outages)?;
+    text.resize(text.len().max(BYTES), b' ');
     let path = data_dir.join(NAME);
     let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
-    file.write_all_at(text.as_bytes(), 0)?;
+    file.write_all_at(&text, 0)?;
 
     match synced {
         Some(synced) if !outages.needs_sync(&synced) => return Ok(synced),
