@@ -8,10 +8,14 @@
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::process::Command;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::spawn;
 
-use crate::support::harness::wait_until;
+use rustix::net::sockopt::set_socket_reuseaddr;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
+
+use crate::support::harness::{Port, Process, wait_until};
 
 /// The proxies of a cluster. Dropping this ends their threads.
 pub struct Network {
@@ -164,9 +168,9 @@ impl Shared {
     /// Returns the node that dialed a connection. `None` if the connection or the network has
     /// ended.
     fn dialer(&self, dialed: &TcpStream) -> Option<usize> {
-        let port = dialed.peer_addr().ok()?.port();
+        let (from, to) = (dialed.peer_addr().ok()?.port(), dialed.local_addr().ok()?.port());
         wait_until("the dialer is known", || {
-            let Some(inode) = inode_of(port) else { return Some(None) };
+            let Some(inode) = inode_of(from, to) else { return Some(None) };
             let pids = self.lock().pids.clone();
             let owns = |pid: &Option<u32>| pid.is_some_and(|pid| has_socket(pid, &inode));
             pids.iter().position(owns).map(Some).or(self.lock().ended.then_some(None))
@@ -174,14 +178,14 @@ impl Shared {
     }
 }
 
-/// Returns the inode of the connected socket that has this loopback port (proc(5)).
-fn inode_of(port: u16) -> Option<String> {
+/// Returns the inode of the socket that is connected from one loopback port to another (proc(5)).
+fn inode_of(from: u16, to: u16) -> Option<String> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let local = format!("0100007F:{port:04X}");
+    let ends = [from, to].map(|port| format!("0100007F:{port:04X}"));
     table.lines().find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let connected = fields.get(3).is_some_and(|state| *state == "01");
-        (connected && fields[1] == local).then(|| fields[9].to_owned())
+        (connected && fields[1..3] == ends).then(|| fields[9].to_owned())
     })
 }
 
@@ -191,4 +195,26 @@ fn has_socket(pid: u32, inode: &str) -> bool {
     entries.flatten().any(|entry| {
         fs::read_link(entry.path()).is_ok_and(|link| link.as_os_str() == wanted.as_str())
     })
+}
+
+/// The kernel gives one local port to several connections, if their destinations differ.
+#[test]
+fn dialers_with_the_same_port_are_told_apart() {
+    let port = Port::reserve();
+    let listeners = [(); 2].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
+    let network = Network::start(&[port.address; 2]);
+
+    let _nodes = [0, 1].map(|node| {
+        let (family, flags) = (AddressFamily::INET, SocketFlags::CLOEXEC);
+        let socket = socket_with(family, SocketType::STREAM, flags, None).unwrap();
+        set_socket_reuseaddr(&socket, true).unwrap();
+        bind(&socket, &port.address).unwrap();
+        connect(&socket, &listeners[node].local_addr().unwrap()).unwrap();
+        let process = Process::spawn(Command::new("cat").stdin(socket));
+        network.set_pid(node, process.0.id());
+        process
+    });
+
+    let accepted = listeners.map(|listener| listener.accept().unwrap().0);
+    assert_eq!(accepted.each_ref().map(|it| network.shared.dialer(it)), [Some(0), Some(1)]);
 }
