@@ -47,6 +47,9 @@ pub(super) struct Publisher {
     name: String,
     client: Client,
     entry: PublishOptions,
+    /// The file that has only the entry's name.
+    entry_file: StateFile,
+    /// The file of `note`. Both depend on the prefix, which the first turn finds out.
     state_file: StateFile,
     note: Note,
     /// The end of the last rise with which this process has compared the note.
@@ -89,14 +92,15 @@ impl Publisher {
         name: &str,
         client: Client,
         entry: PublishOptions,
-        state_file: StateFile,
+        entry_file: StateFile,
     ) -> Self {
         Self {
             name: name.to_owned(),
             client,
             entry,
-            note: state_file.load().unwrap_or_default(),
-            state_file,
+            state_file: entry_file.clone(),
+            entry_file,
+            note: Note::default(),
             last_rise: None,
             known: BTreeMap::new(),
             seen: BTreeMap::new(),
@@ -131,7 +135,10 @@ impl Publisher {
         let directory = PublishedDirectory::list(&self.entry.directory)
             .map_err(|error| format!("{error}; its keys stay"))?;
         let prefix = self.entry.prefix.replace("{node}", &status.node);
-        self.check_note(&directory, prefix)?;
+        if self.note.prefix != prefix {
+            self.open_note(prefix);
+        }
+        self.check_mounted(&directory)?;
 
         self.failed.clear();
         let mut skipped = directory.skipped.clone();
@@ -194,7 +201,7 @@ impl Publisher {
         status: &StatusAnswer,
         history: &JumpsAnswer,
     ) -> Result<(), String> {
-        // What was read or probed may belong to a lost history or to another prefix.
+        // What was read or probed may belong to a lost history.
         self.probe = None;
         self.keys.clear();
 
@@ -248,11 +255,24 @@ impl Publisher {
         }
     }
 
-    /// Starts a new note for another prefix. Fails if the directory looks unmounted.
-    fn check_note(&mut self, directory: &PublishedDirectory, prefix: String) -> Result<(), String> {
-        if self.note.prefix != prefix {
-            self.note = Note::new(prefix);
-        }
+    /// Loads the note of a prefix. Each prefix has a file of its own, because two configurations
+    /// can have the same state directory and an entry of the same name. A note that 0.7.0 has
+    /// stored under the entry's name alone stays there.
+    fn open_note(&mut self, prefix: String) {
+        let stored = self.entry_file.load().filter(|note: &Note| note.prefix == prefix);
+        self.state_file = match stored {
+            Some(_) => self.entry_file.clone(),
+            None => self.entry_file.for_subject(&prefix),
+        };
+        self.note = stored.or_else(|| self.state_file.load()).unwrap_or_else(|| Note::new(prefix));
+
+        // These belong to the former prefix.
+        (self.last_rise, self.probe) = (None, None);
+        self.keys.clear();
+    }
+
+    /// Fails if the directory looks unmounted.
+    fn check_mounted(&self, directory: &PublishedDirectory) -> Result<(), String> {
         let is_empty = directory.files.is_empty() && directory.present.is_empty();
         let is_other = self.note.directory.is_some_and(|known| known != directory.identity);
         if is_empty && is_other && !self.note.files.is_empty() {

@@ -12,13 +12,22 @@ use quorumd_support::os::{create_directories, replace_file};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-#[derive(Debug)]
+use super::target_file::hash;
+
+#[derive(Clone, Debug)]
 pub(super) struct StateFile(PathBuf);
 
 impl StateFile {
     /// Names the file `<entry>.json` in `directory`. Neither needs to exist.
     pub(super) fn new(directory: &Path, entry: &str) -> Self {
         Self(directory.join(format!("{entry}.json")))
+    }
+
+    /// Names the file `<entry>@<hash>.json` beside this one. No entry has `@` in its name.
+    pub(super) fn for_subject(&self, subject: &str) -> Self {
+        let mut path = self.0.with_extension("").into_os_string();
+        path.push(format!("@{}.json", hash(subject.as_bytes())));
+        Self(path.into())
     }
 
     /// Returns the note that was saved last, if there is one.

@@ -132,6 +132,57 @@ fn a_directory_that_is_missing_or_not_mounted_deletes_no_key() {
     until_key(node, "in/a", None);
 }
 
+/// Two configurations have the same state directory by default, and can use the same name.
+#[test]
+fn entries_with_one_name_and_different_prefixes_remember_their_own_keys() {
+    let cluster = start("");
+    let node = &cluster.nodes[0];
+    let file = |app: &str, name: &str| node.home.join(app).join(name);
+    let publish = |app: &str| {
+        let entry = format!("{{directory: {app}, prefix: {app}/, on_conflict: key_wins}}");
+        configure(node, &format!("publish: {{certificates: {entry}}}"));
+        assert_eq!(once(node).0, 0);
+        expect_ctl(&node.socket, 0, &format!("list {app}/"))
+    };
+
+    for app in ["mail", "web"] {
+        fs::create_dir(node.home.join(app)).unwrap();
+        fs::write(file(app, "changed"), "1").unwrap();
+        fs::write(file(app, "gone"), "1").unwrap();
+        publish(app);
+    }
+    for app in ["mail", "web"] {
+        fs::write(file(app, "changed"), "2").unwrap();
+        fs::remove_file(file(app, "gone")).unwrap();
+        assert_eq!(publish(app), format!("{app}/changed\t2\n"));
+    }
+}
+
+#[test]
+fn a_note_without_a_prefix_in_its_name_stays_with_its_prefix() {
+    let cluster = start("");
+    let node = &cluster.nodes[0];
+    let publish = |prefix: &str| {
+        configure(node, &format!("publish: {{drop: {{directory: drop, prefix: {prefix}}}}}"));
+        assert_eq!(once(node).0, 0);
+    };
+    for name in ["a", "b"] {
+        fs::write(node.home.join("drop").join(name), "1").unwrap();
+    }
+    publish("in/");
+    // This is the name that 0.7.0 gives the note, and under which it looks for it after a rollback.
+    let plain = node.home.join("state/publish.drop.json");
+    let note = fs::read_dir(node.home.join("state")).unwrap().next().unwrap().unwrap();
+    fs::rename(note.path(), &plain).unwrap();
+
+    publish("other/");
+    fs::remove_file(node.home.join("drop/a")).unwrap();
+    publish("in/");
+    assert_eq!(expect_ctl(&node.socket, 0, "list in/"), "in/b\t1\n");
+    let note: serde_json::Value = serde_json::from_slice(&fs::read(plain).unwrap()).unwrap();
+    assert!(note["files"]["a"].is_null() && note["files"]["b"].is_object(), "{note}");
+}
+
 #[test]
 #[ignore = "long: at the limits of size"]
 fn long_ten_thousand_files_are_published_in_batches_and_only_once() {
