@@ -9,7 +9,8 @@
 # `template`, `directory` and `state_directory` may be relative to the directory of this file.
 # Settings after ## are examples or defaults.
 
-# State that survives a restart. Changing this setting requires a restart.
+# State that survives a restart. Changing this setting requires a restart. The state belongs to an
+# entry's name, so give a second configuration on this host other names, or its own directory.
 ##state_directory: /var/lib/quorumd-files
 
 # Files are written only under these directories.

@@ -65,8 +65,8 @@ fn push_newest(hashes: &mut Vec<Hash>, hash: Hash) {
 }
 
 impl Note {
-    pub(super) fn new(prefix: String) -> Self {
-        Self { prefix, ..Self::default() }
+    pub(super) fn new(prefix: String, directory: (u64, u64)) -> Self {
+        Self { prefix, directory: Some(directory), ..Self::default() }
     }
 
     /// Returns true if the noted revisions are those of this cluster and epoch.

@@ -49,7 +49,7 @@ pub(super) struct Publisher {
     entry: PublishOptions,
     /// The file that has only the entry's name.
     entry_file: StateFile,
-    /// The file of `note`. Both depend on the prefix, which the first turn finds out.
+    /// The file of `note`. It is `entry_file`, unless another configuration has taken that.
     state_file: StateFile,
     note: Note,
     /// The end of the last rise with which this process has compared the note.
@@ -98,9 +98,9 @@ impl Publisher {
             name: name.to_owned(),
             client,
             entry,
+            note: entry_file.load().unwrap_or_default(),
             state_file: entry_file.clone(),
             entry_file,
-            note: Note::default(),
             last_rise: None,
             known: BTreeMap::new(),
             seen: BTreeMap::new(),
@@ -136,7 +136,7 @@ impl Publisher {
             .map_err(|error| format!("{error}; its keys stay"))?;
         let prefix = self.entry.prefix.replace("{node}", &status.node);
         if self.note.prefix != prefix {
-            self.open_note(prefix);
+            self.open_note(&directory, prefix)?;
         }
         self.check_mounted(&directory)?;
 
@@ -255,20 +255,26 @@ impl Publisher {
         }
     }
 
-    /// Loads the note of a prefix. Each prefix has a file of its own, because two configurations
-    /// can have the same state directory and an entry of the same name. A note that 0.7.0 has
-    /// stored under the entry's name alone stays there.
-    fn open_note(&mut self, prefix: String) {
-        let stored = self.entry_file.load().filter(|note: &Note| note.prefix == prefix);
-        self.state_file = match stored {
-            Some(_) => self.entry_file.clone(),
-            None => self.entry_file.for_subject(&prefix),
+    /// Loads or starts the note of a prefix.
+    ///
+    /// Two configurations can have the same state directory and an entry of the same name. A note
+    /// with another prefix and another directory may be the other's, so it is not replaced.
+    fn open_note(&mut self, directory: &PublishedDirectory, prefix: String) -> Result<(), String> {
+        let prefix_file = self.entry_file.for_subject(&prefix);
+        let new = Note::new(prefix.clone(), directory.identity);
+        let (takes_entry_file, note) = match (self.entry_file.load::<Note>(), prefix_file.load()) {
+            (Some(note), _) if note.prefix == prefix => (true, note),
+            (_, Some(note)) => (false, note),
+            (Some(other), None) => (other.directory == new.directory, new),
+            (None, None) => (self.entry_file.reserve()?, new),
         };
-        self.note = stored.or_else(|| self.state_file.load()).unwrap_or_else(|| Note::new(prefix));
+        self.state_file = if takes_entry_file { self.entry_file.clone() } else { prefix_file };
+        self.note = note;
 
         // These belong to the former prefix.
         (self.last_rise, self.probe) = (None, None);
         self.keys.clear();
+        self.save()
     }
 
     /// Fails if the directory looks unmounted.

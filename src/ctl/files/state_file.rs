@@ -3,7 +3,7 @@
 //! A note is replaced as a whole, and is on disk before the change that it announces. An unreadable
 //! note counts as missing: at worst, one file is written or one program reloaded once too often.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -41,9 +41,24 @@ impl StateFile {
         .ok()
     }
 
+    /// Creates the file, empty. Returns false if it exists, so only one process gets true.
+    pub(super) fn reserve(&self) -> Result<bool, String> {
+        self.write(|| match File::create_new(&self.0) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
+            created => created.map(|_| true),
+        })
+    }
+
     /// Saves `note`, which is on disk when this returns.
     pub(super) fn save<T: Serialize>(&self, note: &T) -> Result<(), String> {
-        self.write(note).map_err(|error| {
+        self.write(|| replace_file(&self.0, 0o644, serde_json::to_vec(note)?))
+    }
+
+    /// Creates the directory if it is missing, and then runs `write`.
+    fn write<T>(&self, write: impl FnOnce() -> io::Result<T>) -> Result<T, String> {
+        let missing = self.0.parent().filter(|directory| !directory.exists());
+        let created = missing.map_or(Ok(()), |directory| create_directories(directory, 0o777));
+        created.and_then(|()| write()).map_err(|error| {
             let hint = match error.kind() {
                 io::ErrorKind::PermissionDenied => {
                     "; set `state_directory` to a writable directory"
@@ -52,12 +67,5 @@ impl StateFile {
             };
             format!("cannot write {}: {error}{hint}", self.0.display())
         })
-    }
-
-    fn write<T: Serialize>(&self, note: &T) -> io::Result<()> {
-        if let Some(missing) = self.0.parent().filter(|directory| !directory.exists()) {
-            create_directories(missing, 0o777)?;
-        }
-        replace_file(&self.0, 0o644, serde_json::to_vec(note)?)
     }
 }

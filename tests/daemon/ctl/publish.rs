@@ -159,28 +159,21 @@ fn entries_with_one_name_and_different_prefixes_remember_their_own_keys() {
 }
 
 #[test]
-fn a_note_without_a_prefix_in_its_name_stays_with_its_prefix() {
+fn an_entry_that_returns_to_a_prefix_publishes_its_files_again() {
     let cluster = start("");
     let node = &cluster.nodes[0];
-    let publish = |prefix: &str| {
-        configure(node, &format!("publish: {{drop: {{directory: drop, prefix: {prefix}}}}}"));
+    fs::write(node.home.join("drop/a"), "1").unwrap();
+    for prefix in ["in/", "other/", "in/"] {
+        let entry = format!("{{directory: drop, prefix: {prefix}, on_conflict: key_wins}}");
+        configure(node, &format!("publish: {{drop: {entry}}}"));
         assert_eq!(once(node).0, 0);
-    };
-    for name in ["a", "b"] {
-        fs::write(node.home.join("drop").join(name), "1").unwrap();
+        assert_eq!(node.get(&format!("/v1/kv/{prefix}a")).expect(200).text(), "1");
+        ask(&node.socket, &format!("DELETE /v1/kv/{prefix}a"), &[], b"").expect(200);
     }
-    publish("in/");
-    // This is the name that 0.7.0 gives the note, and under which it looks for it after a rollback.
-    let plain = node.home.join("state/publish.drop.json");
-    let note = fs::read_dir(node.home.join("state")).unwrap().next().unwrap().unwrap();
-    fs::rename(note.path(), &plain).unwrap();
 
-    publish("other/");
-    fs::remove_file(node.home.join("drop/a")).unwrap();
-    publish("in/");
-    assert_eq!(expect_ctl(&node.socket, 0, "list in/"), "in/b\t1\n");
-    let note: serde_json::Value = serde_json::from_slice(&fs::read(plain).unwrap()).unwrap();
-    assert!(note["files"]["a"].is_null() && note["files"]["b"].is_object(), "{note}");
+    // An earlier version looks for this name after a rollback.
+    let notes = fs::read_dir(node.home.join("state")).unwrap().map(|it| it.unwrap().file_name());
+    assert_eq!(Vec::from_iter(notes), ["publish.drop.json"]);
 }
 
 #[test]
