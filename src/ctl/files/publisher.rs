@@ -262,11 +262,18 @@ impl Publisher {
     fn open_note(&mut self, directory: &PublishedDirectory, prefix: String) -> Result<(), String> {
         let prefix_file = self.entry_file.for_subject(&prefix);
         let new = Note::new(prefix.clone(), directory.identity);
+        let existed = self.entry_file.exists();
         let (takes_entry_file, note) = match (self.entry_file.load::<Note>(), prefix_file.load()) {
             (Some(note), _) if note.prefix == prefix => (true, note),
             (_, Some(note)) => (false, note),
             (Some(other), None) => (other.directory == new.directory, new),
-            (None, None) => (self.entry_file.reserve()?, new),
+            // The note is damaged.
+            (None, None) if existed => (true, new),
+            // Another process may be starting its note at this moment.
+            (None, None) => {
+                prefix_file.save(&new)?;
+                (prefix_file.move_to_vacant(&self.entry_file), new)
+            }
         };
         self.state_file = if takes_entry_file { self.entry_file.clone() } else { prefix_file };
         self.note = note;
@@ -274,7 +281,7 @@ impl Publisher {
         // These belong to the former prefix.
         (self.last_rise, self.probe) = (None, None);
         self.keys.clear();
-        self.save()
+        Ok(())
     }
 
     /// Fails if the directory looks unmounted.

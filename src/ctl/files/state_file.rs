@@ -3,12 +3,13 @@
 //! A note is replaced as a whole, and is on disk before the change that it announces. An unreadable
 //! note counts as missing: at worst, one file is written or one program reloaded once too often.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use quorumd_base::log;
 use quorumd_support::os::{create_directories, replace_file};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -30,6 +31,15 @@ impl StateFile {
         Self(path.into())
     }
 
+    pub(super) fn exists(&self) -> bool {
+        self.0.exists()
+    }
+
+    /// Renames this file to `other`. Returns false if that fails, as it does if `other` exists.
+    pub(super) fn move_to_vacant(&self, other: &Self) -> bool {
+        renameat_with(CWD, &self.0, CWD, &other.0, RenameFlags::NOREPLACE).is_ok()
+    }
+
     /// Returns the note that was saved last, if there is one.
     pub(super) fn load<T: DeserializeOwned>(&self) -> Option<T> {
         let read = fs::read(&self.0).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
@@ -41,24 +51,9 @@ impl StateFile {
         .ok()
     }
 
-    /// Creates the file, empty. Returns false if it exists, so only one process gets true.
-    pub(super) fn reserve(&self) -> Result<bool, String> {
-        self.write(|| match File::create_new(&self.0) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(false),
-            created => created.map(|_| true),
-        })
-    }
-
     /// Saves `note`, which is on disk when this returns.
     pub(super) fn save<T: Serialize>(&self, note: &T) -> Result<(), String> {
-        self.write(|| replace_file(&self.0, 0o644, serde_json::to_vec(note)?))
-    }
-
-    /// Creates the directory if it is missing, and then runs `write`.
-    fn write<T>(&self, write: impl FnOnce() -> io::Result<T>) -> Result<T, String> {
-        let missing = self.0.parent().filter(|directory| !directory.exists());
-        let created = missing.map_or(Ok(()), |directory| create_directories(directory, 0o777));
-        created.and_then(|()| write()).map_err(|error| {
+        self.write(note).map_err(|error| {
             let hint = match error.kind() {
                 io::ErrorKind::PermissionDenied => {
                     "; set `state_directory` to a writable directory"
@@ -67,5 +62,30 @@ impl StateFile {
             };
             format!("cannot write {}: {error}{hint}", self.0.display())
         })
+    }
+
+    fn write<T: Serialize>(&self, note: &T) -> io::Result<()> {
+        if let Some(missing) = self.0.parent().filter(|directory| !directory.exists()) {
+            create_directories(missing, 0o777)?;
+        }
+        replace_file(&self.0, 0o644, serde_json::to_vec(note)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_note_gets_a_vacant_name() {
+        let directory = tempfile::tempdir().unwrap();
+        let entry = StateFile::new(directory.path(), "publish.a.b");
+        let [first, second] = ["first/", "second/"].map(|subject| entry.for_subject(subject));
+        first.save(&1).unwrap();
+        second.save(&2).unwrap();
+
+        assert!(first.move_to_vacant(&entry));
+        assert!(!second.move_to_vacant(&entry));
+        assert_eq!([entry, first, second].map(|file| file.load()), [Some(1), None, Some(2)]);
     }
 }

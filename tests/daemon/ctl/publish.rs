@@ -156,6 +156,8 @@ fn entries_with_one_name_and_different_prefixes_remember_their_own_keys() {
         fs::remove_file(file(app, "gone")).unwrap();
         assert_eq!(publish(app), format!("{app}/changed\t2\n"));
     }
+    let first = fs::read_to_string(node.home.join("state/publish.certificates.json")).unwrap();
+    assert!(first.contains("mail/"), "{first}");
 }
 
 #[test]
@@ -163,6 +165,9 @@ fn an_entry_that_returns_to_a_prefix_publishes_its_files_again() {
     let cluster = start("");
     let node = &cluster.nodes[0];
     fs::write(node.home.join("drop/a"), "1").unwrap();
+    // A damaged note is replaced.
+    fs::create_dir(node.home.join("state")).unwrap();
+    fs::write(node.home.join("state/publish.drop.json"), "").unwrap();
     for prefix in ["in/", "other/", "in/"] {
         let entry = format!("{{directory: drop, prefix: {prefix}, on_conflict: key_wins}}");
         configure(node, &format!("publish: {{drop: {entry}}}"));
