@@ -18,7 +18,7 @@ use crate::state::StateMachine;
 /// The newest format that this program can read and write. It is the number of all formats in
 /// `docs/internals/formats.md` together. `replica/members/upgrade.rs` explains when members write
 /// in it.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 10;
 /// The oldest format in which members serve, and that every peer must be able to read. Older ones
 /// are only replayed.
 pub const FORMAT_MIN: u32 = 8;
