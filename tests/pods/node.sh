@@ -111,7 +111,7 @@ import_images() {
     "$1/packaging/build-image" "$2" shipped image.tar
     mkdir image
     tar --extract --file image.tar --directory image
-    libraries "$2"/quorum{d,ctl} | import_image $registry/quorumd:0.8.0 1 .
+    libraries "$2"/quorum{d,ctl} | import_image $registry/quorumd:0.9.0 1 .
     ctr --namespace k8s.io images tag $registry/quorumd:0.8.{0,1} >/dev/null
 
     mkdir /var/lib/tools
