@@ -526,7 +526,7 @@ paths:
         The lease gets no further renewal or extension. It ends with all its keys after the holder's
         last deadline, when its watched process exits, or when the holder releases it. A waiter and
         a lease without keys end at once. The caller needs the rights to revoke the lease. The
-        status is 409 for an unmanaged service, and until all members have been upgraded to 0.8.0.
+        status is 409 for an unmanaged service.
       x-access: rules
       parameters:
         - {$ref: "#/components/parameters/Idempotency-Key"}

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use quorumd_base::timing::confirmation_interval;
-use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -133,7 +132,8 @@ impl RegisteredKey {
             let request =
                 GrantLeaseRequest { ttl: Some(DurationText(self.ttl)), ..Default::default() };
             let grant = Call::new(Method::POST, "/v1/leases").json(&request)?;
-            self.lease = Some(send_with_pid::<LeaseAnswer>(&self.client, grant).await?.lease);
+            let granted: LeaseAnswer = self.client.json(&grant.query("pid", "self")).await?;
+            self.lease = Some(granted.lease);
         }
         let options = PutOptions { condition, lease: self.lease, ..PutOptions::default() };
         self.client.put_with(&self.key, self.value.clone(), &options).await?;
@@ -153,16 +153,7 @@ impl RegisteredKey {
 async fn renew(client: &Client, lease: Option<HexId>) -> Result<(), Error> {
     let Some(lease) = lease else { return Ok(()) };
     let keepalive = Call::new(Method::POST, &format!("/v1/leases/{lease}/keepalive"));
-    send_with_pid::<KeepaliveAnswer>(client, keepalive).await.map(drop)
-}
-
-/// A sidecar of 0.7.0 refuses `pid`. The key then lasts for its TTL after an exit.
-async fn send_with_pid<T: DeserializeOwned>(client: &Client, call: Call) -> Result<T, Error> {
-    match client.json(&call.clone().query("pid", "self")).await {
-        Err(error) if error.code() == Some(Code::InvalidRequest) => {}
-        response => return response,
-    }
-    client.json(&call).await
+    client.json::<KeepaliveAnswer>(&keepalive.query("pid", "self")).await.map(drop)
 }
 
 #[cfg(test)]

@@ -28,8 +28,7 @@ pub struct WatchOptions {
     /// [`WatchMessage::Resync`].
     pub initial: bool,
     /// Take snapshots from this node's copy, marked as `stale`. Otherwise they are as current as a
-    /// read, and need a leader. Both need a daemon of version 0.8.0 or later. An agent refuses
-    /// this option.
+    /// read, and need a leader. An agent refuses this option.
     pub local: bool,
     /// Receive the previous value of each changed key too.
     pub prev: bool,
@@ -180,12 +179,6 @@ impl Watch {
                 self.has_begun = false;
                 self.was_connected = true;
                 Ok(None)
-            }
-            Err(Error::Problem(mut problem))
-                if self.options.local && problem.code == Code::InvalidRequest =>
-            {
-                problem.detail += " (a local snapshot needs a member of version 0.8.0 or later)";
-                Err(Error::Problem(problem))
             }
             Err(error)
                 if !(self.was_connected

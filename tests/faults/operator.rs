@@ -180,9 +180,6 @@ impl Operator<'_> {
     }
 
     fn take_over(&mut self, host: &Host) -> Option<()> {
-        // Before the end of an upgrade, this host may have a `quorumctl` that does not wait.
-        query(host, "/v1/status").filter(|it| it["format"] == quorumd::engine::wire::FORMAT)?;
-
         let mut commands = Vec::new();
         let mut add = |command: &str, option: &str, name: &Value, holder: &Value| {
             let (name, lease) = (name.as_str()?, holder["lease"].as_str()?);

@@ -52,16 +52,6 @@ class Scripted(unittest.TestCase):
         self.assertRaises(quorumd.Problem, client.lock_for, "a", 5)
         self.assertEqual([b"pid=" in request for request in self.requests], [True])
 
-    def test_the_lease_of_a_registration_does_without_a_pid_that_is_refused(self) -> None:
-        renewed = document(lease="1f", ttl_ms=3_600_000, valid_for_ms=1, bind="none", revision=7)
-        client = self.client(*[refusal(400, "invalid_request"), renewed] * 2, document())
-        lease = quorumd._own_lease.WatchedLease(client._twin._daemon, 3600)
-        lease.stop_renewer()
-        quorumd._wait.block(lease.grant(None, retry_for=0))
-        quorumd._wait.block(lease.confirm(quorumd.now() + PATIENCE))
-        self.assertEqual([b"pid=self" in request for request in self.requests], [True, False] * 2)
-        quorumd._wait.block(lease.revoke(PATIENCE))
-
     def test_a_standby_that_is_woken_requests_its_step_without_a_pause(self) -> None:
         held = refusal(409, "lock_held")
         candidate = self.client(held, held, GRANT).candidate("a")

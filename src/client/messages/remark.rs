@@ -1,7 +1,7 @@
 //! Reads the states that are passed in sentences.
 //!
-//! These sentences are stored, and release 0.7.0 expects them. No other code may decide by the text
-//! of a message, and new states get a field or a code of their own.
+//! These sentences are stored, and the last release expects them. No other code may decide by the
+//! text of a message, and new states get a field or a code of their own.
 
 use quorumd_base::UNMANAGED_DETAIL;
 

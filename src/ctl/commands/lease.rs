@@ -285,9 +285,7 @@ fn page(view: &LeaseView, now_ms: u64) -> String {
         Some(left) if view.taken_over => format!("{}, because it is being taken over", time(left)),
         Some(left) => format!("{}, unless it is renewed", time(left)),
         None if is_unmanaged => "not while its service is unmanaged".to_owned(),
-        None => {
-            "unknown, because this member has no Raft leader or runs an older version".to_owned()
-        }
+        None => "unknown, because this member has no Raft leader".to_owned(),
     };
     let known = |millis: Option<u64>| {
         millis.map_or_else(|| "unknown".to_owned(), |millis| format!("{millis} ms"))

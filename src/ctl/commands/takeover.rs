@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use quorumd_client::messages::{ReleaseAnswer, RevokeAnswer, RevokeLeasesAnswer, TakeoverAnswer};
-use quorumd_client::{
-    Client, Code, DurationText, Error, RevokeScope, TakeoverTarget, WriteOptions,
-};
-use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use quorumd_client::{Client, DurationText, Error, RevokeScope, TakeoverTarget, WriteOptions};
+use quorumd_supervisor::exit::{Failure, SUCCESS};
 use quorumd_support::terminal::print_note;
 use tokio::time::{Instant, sleep};
 
@@ -16,8 +14,6 @@ use crate::session::Session;
 const POLL_EVERY: Duration = Duration::from_millis(200);
 /// The wait outlasts an election or a restart of the daemon, but no outage that lasts this long.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
-const DAEMON_TOO_OLD: &str = "the daemon cannot wait for the holder until it is upgraded, so \
-    nothing was changed: stop the holder, and then use --now";
 
 /// One command that takes over.
 pub(super) struct Takeover<'a> {
@@ -105,12 +101,7 @@ impl Takeover<'_> {
     }
 
     async fn end_safely(&self, client: &Client) -> Result<Done, Failure> {
-        let begun = match client.begin_takeover(self.target, &self.options).await {
-            Err(error) if error.code() == Some(Code::NoSuchRoute) => {
-                return Err(Failure::new(CONDITION_FAILED, DAEMON_TOO_OLD));
-            }
-            begun => begun?,
-        };
+        let begun = client.begin_takeover(self.target, &self.options).await?;
         if begun.remaining == 0 {
             return Ok(Done { revision: begun.revision, user: begun.user });
         }

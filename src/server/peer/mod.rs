@@ -96,7 +96,7 @@
 //! A proxy acknowledges what it cannot deliver, and gVisor reports no retransmissions. So a node
 //! also sends a probe when nothing arrives, and dials if that gets no response (`silence.rs`).
 //! The new connection is used only if the old one is still silent after the handshake, which a
-//! paused peer does not complete. Links with version 0.7.0 get no probes.
+//! paused peer does not complete. A peer that reads only format 8 gets no probes.
 //!
 //! The dialer limits the size of the segments in both directions, so that no path with a small MTU
 //! drops them (`socket.rs`). The listener does so only once a peer has dialed without that limit

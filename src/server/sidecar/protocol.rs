@@ -75,7 +75,7 @@ pub struct Beat {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub cas: Vec<String>,
     /// The bytes of HTTP/2 that the member has read on this connection. Only in the first beat, and
-    /// after a change. Version 0.7.0 does not send it.
+    /// after a change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub received: Option<u64>,
     /// The identities of the agent's candidates that a pause or a move keeps from leading.

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use self::queue::Queue;
 use self::queue_watch::Interest;
 use self::request::HoldRequest;
-use self::requirement::{Requirement, address_holders, move_key, read_order};
+use self::requirement::{Requirement, move_key, read_order};
 use super::policy::{
     Contest, Observation, Obstacle, ObstacleKind, Preference, Survey, better_behind, preempting,
 };
@@ -104,7 +104,8 @@ impl Candidate {
     async fn contest(&self, client: &Client) -> Result<Contest, Error> {
         for requirement in &self.requirements {
             if let Requirement::AddressesFree(id, claim) = requirement {
-                let rivals = address_holders(client, id, claim, &ReadOptions::default()).await?;
+                let rivals =
+                    client.address_holders(id, claim, &ReadOptions::default()).await?.holders;
                 return Ok(Contest::of(&id.name, rivals.iter().map(|rival| &*rival.service)));
             }
         }

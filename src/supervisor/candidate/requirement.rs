@@ -60,22 +60,6 @@ pub(crate) async fn read_order(client: &Client, key: &[u8]) -> Result<Option<Rec
     }
 }
 
-/// Returns the other services that have a virtual IP of `claim`.
-pub(super) async fn address_holders(
-    client: &Client,
-    id: &ServiceId,
-    claim: &AddressClaim,
-    options: &ReadOptions,
-) -> Result<Vec<AddressHolder>, Error> {
-    match client.address_holders(id, claim, options).await {
-        // During a rolling upgrade, the daemon of this host may still be of 0.7.0.
-        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
-            Ok(Vec::new())
-        }
-        response => Ok(response?.holders),
-    }
-}
-
 /// Returns why [`Requirement::HeldHere`] is not met, given the result of a read of its queue.
 async fn why_not_held_here(
     client: &Client,
@@ -119,7 +103,8 @@ impl Requirement {
                 Err(error) => Some(format!("cannot list the addresses of this host: {error}")),
             },
             Self::AddressesFree(id, claim) => {
-                let holders = address_holders(client, id, claim, &ReadOptions::local()).await?;
+                let holders =
+                    client.address_holders(id, claim, &ReadOptions::local()).await?.holders;
                 holders.first().map(|AddressHolder { address, service, node }| {
                     let node = node.as_deref().unwrap_or("another host");
                     let service = escaped(service.as_bytes());

@@ -4,15 +4,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
-
-use quorumd::engine::wire::FORMAT_MIN;
 
 use crate::setup::join::hosts::until_problem;
 use crate::support::harness::{
-    CLUSTER, Cluster, Node, Options, expect_ctl, mark_as_new, quorumd, report_skipped, wait_until,
+    CLUSTER, Cluster, Node, Options, expect_ctl, mark_as_new, quorumd, wait_until,
 };
-use crate::support::http::post;
 
 /// The exit code if the data directory is in use or belongs to another node.
 const DATA_DIRECTORY: Option<i32> = Some(3);
@@ -155,27 +151,6 @@ fn former_members_with_the_same_list_begin_again_on_any_voter() {
 
     expect_ctl(&cluster.nodes[1].admin_socket(), 0, "bootstrap");
     cluster.nodes.iter_mut().for_each(Node::until_ready);
-}
-
-/// n1 and n3 were rebuilt, and the released n1 would bootstrap an empty cluster by itself.
-#[test]
-fn a_restore_among_two_versions_starts_no_empty_cluster() {
-    let Some(released) = std::env::var_os("QUORUMD_RELEASED") else {
-        return report_skipped("QUORUMD_RELEASED is not set");
-    };
-    let mut cluster = Cluster::start();
-    [0, 2].into_iter().for_each(|node| rebuild(&mut cluster.nodes[node]));
-    cluster.nodes[1].kill();
-    fs::remove_dir_all(&cluster.nodes[1].data).unwrap();
-    cluster.nodes[0].format = FORMAT_MIN;
-    cluster.nodes[0].run_as(Command::new(Path::new(&released).join("quorumd")));
-    (1..3).for_each(|node| cluster.run(node));
-    until_problem(&cluster.nodes[0], "starting", "waiting for n2");
-    cluster.nodes[1].until_waiting();
-
-    let late = post(&cluster.nodes[1].admin_socket(), "/v1/bootstrap?restore=true&timeout=6s", "");
-    assert!(late.expect(503).text().contains("older version"));
-    assert_eq!(cluster.nodes[0].status().unwrap()["state"], "starting");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Client, makes_slips};
+use super::Client;
 use crate::machine::programs::LOCKS;
 use crate::nemesis::choose;
 
@@ -10,7 +10,7 @@ impl Client {
     /// Sometimes holds a further lock under the lease of the entry with this token, if it gets one.
     /// `path` shows the queue. The caller requests no step or extension meanwhile.
     pub(super) fn maybe_share_lease(&mut self, path: &str, token: u64) -> Option<()> {
-        if !makes_slips() || !self.rng.chance(1, 6) {
+        if !self.rng.chance(1, 6) {
             return None;
         }
         let queue = self.send_for_document(&format!("GET {path}"), &Value::Null)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorumd::client::{self, AcquireOptions};
 use serde_json::{Value, json};
 
-use super::{Client, makes_slips, messages, runtime};
+use super::{Client, messages, runtime};
 use crate::history::{Event, MILLISECOND, SECOND, Time, now};
 use crate::machine::programs::{LOCKS, LONG_LOCKS};
 use crate::support::http::{Answer, STREAM, Stream, request, send, try_ask};
@@ -170,7 +170,7 @@ pub fn by_http(mut client: Client) {
             0 | 1 => client.hold_with_keepalives(lock, &ttl).unwrap_or_default(),
             2 => client.hold_with_connection(lock, &ttl).unwrap_or_default(),
             3 => client.hold_without_reading(lock, &ttl).unwrap_or_default(),
-            4 if makes_slips() => client.hold_by_status(lock, &ttl).unwrap_or_default(),
+            4 => client.hold_by_status(lock, &ttl).unwrap_or_default(),
             _ => client.hold_with_process(lock, &ttl),
         }
     }

@@ -42,11 +42,6 @@ fn variable(name: &str) -> String {
     std::env::var(name).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
-/// Returns false if a run may begin with the last release, whose manual forbids the slips.
-fn makes_slips() -> bool {
-    std::env::var_os("QUORUMD_FAULTS_RELEASED").is_none()
-}
-
 impl Client {
     fn from_environment() -> Self {
         let history = variable("FAULTS_HISTORY");

@@ -87,8 +87,7 @@ class Turn:
         self.id = random.getrandbits(64)
         self.daemon = status.daemon
         self.token: int | None = None
-        # Before format 9, a sidecar of the last release may serve the twin.
-        self.has_twin = not self.is_lock and status.body["format"] >= 9 and random.random() < 0.3
+        self.has_twin = not self.is_lock and random.random() < 0.3
 
     def run(self) -> None:
         reader, writer = os.pipe()

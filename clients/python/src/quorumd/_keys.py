@@ -245,7 +245,7 @@ class KeyRequests:
         adds the previous records. With `require_leader`, a node without a leader interrupts it.
 
         A snapshot is as current as a read. A local one needs no leader, and is marked as `stale`.
-        An agent, and a daemon older than 0.8.0, refuse `consistency="local"`.
+        An agent refuses `consistency="local"`.
         """
         kind, name = target(key, prefix)
         query: Json = {kind: name, "prev": prev, "require_leader": require_leader}
@@ -254,13 +254,7 @@ class KeyRequests:
         watch = KeyWatch(
             self._daemon, query, initial=initial, from_revision=from_revision, epoch=epoch
         )
-        try:
-            return await watch._open()
-        except Problem as error:
-            if consistency == "local" and error.code == "invalid_request":
-                need = "a local snapshot needs a member of version 0.8.0 or later"
-                raise Invalid(f"{error} ({need})") from error
-            raise
+        return await watch._open()
 
     @opening
     async def mirror(

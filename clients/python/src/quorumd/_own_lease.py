@@ -208,13 +208,7 @@ class WatchedLease(OwnLease):
         self.outlives_process = False
 
     async def _with_pid(self, send: _Send) -> KeepaliveAnswer:
-        try:
-            return await send("self")
-        except Error as error:
-            if error.code != "invalid_request":
-                raise
-        # A sidecar of 0.7.0 refuses `pid`. The lease then lasts for its TTL after an exit.
-        return await send(None)
+        return await send("self")
 
 
 def revoke_after_exec() -> None:

@@ -41,7 +41,7 @@ pub(crate) struct Watch {
     )]
     initial: Option<Initial>,
     /// Take the current keys from this node's local copy, which may be stale; works without a
-    /// leader, and needs a member of version 0.8.0 or later
+    /// leader, but not behind an agent
     #[arg(long, requires = "initial")]
     local: bool,
     /// Also show the previous values

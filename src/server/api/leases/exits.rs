@@ -46,9 +46,7 @@ impl PidRequest {
         }
 
         let fields = match params.bytes("pid") {
-            Some(_) => {
-                PidFields::ignored("the agent needs version 0.8.0 to watch a lease's process")
-            }
+            Some(_) => PidFields::ignored("a member watches no process behind an agent"),
             None => read_header(&request.parts.headers, LEASE_PID_HEADER).unwrap_or_default(),
         };
         Ok(Self { process: LeaseProcess::Absent, fields, subject })

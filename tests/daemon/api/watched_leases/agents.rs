@@ -107,7 +107,6 @@ fn a_member_tells_the_agent_that_a_lease_with_a_lock_has_stayed() {
     direct.ask(&format!("DELETE /agent/exits/{locking}"), &[], "").expect(409);
 }
 
-/// An agent of 0.7.0 forwards `pid` as it is.
 #[test]
 fn a_member_watches_no_process_for_an_agent() {
     let members = one_member(ALL);
