@@ -62,15 +62,15 @@ pack_released_archive() {
     tar --create --use-compress-program='gzip -1' --file "$RUN/shared/$folder.tar.gz" -C "$from" "$folder"
 }
 
-# Sets up three voters as the last release's manual does, where they form a cluster by themselves.
+# Sets up three voters as the last release's manual does.
 declare_released_cluster() {
     local name
     inside web1 quorumd secret /shared/cluster.secret >/dev/null
     on_all install --owner=quorumd --mode=600 /shared/cluster.secret /etc/quorumd
     put_file /etc/quorumd/quorumd.yaml 'voters: [web1, web2, web3]' 'secret_file: cluster.secret'
     on_all systemctl enable --quiet --now quorumd
+    inside web1 quorumctl bootstrap >/dev/null
     for name in $MACHINES; do until_so 30 "$name is ready" ready "$name"; done
-    on_all sed -i '$a bootstrap: never' /etc/quorumd/quorumd.yaml
     ctl put app/color blue >/dev/null
 }
 

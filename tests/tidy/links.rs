@@ -15,18 +15,20 @@ const FOREIGN: &[&str] = &["docs/design.md"];
 
 /// The pages that the newest release's programs and examples name by their path in `docs/`.
 const RELEASED_IN_DOCS: &str = "guides/agents.md guides/applications.md#connect \
-    guides/fencing.md guides/files.md guides/kubernetes.md#memory-and-volumes openapi.yaml \
-    operations/cluster.md operations/failover.md operations/install.md operations/recovery.md \
-    operations/security.md reference/api.md reference/configuration.md reference/etcd.md \
-    reference/guarantees.md#fencing-tokens troubleshooting.md#a-host-has-started-a-second-cluster";
+    guides/fencing.md guides/files.md guides/kubernetes.md#memory-and-volumes \
+    internals/hardening.md internals/supervisor.md openapi.yaml operations/cluster.md \
+    operations/failover.md operations/install.md operations/recovery.md operations/upgrades.md \
+    reference/api.md reference/configuration.md reference/etcd.md \
+    reference/guarantees.md#fencing-tokens troubleshooting.md#a-lock-is-stuck";
 /// The pages that its units name in `Documentation=`.
 const RELEASED_IN_PACKAGE: &str = "agents.md backup.md cluster.md cron-jobs.md fencing.md \
-    files.md locks.md reboots.md services.md virtual-ip.md";
+    files.md reboots.md services.md";
 /// Its alerts. Each links to the heading `Quorumd<name>` in `troubleshooting.md`.
 const RELEASED_ALERTS: &str = "addressconflict agentcaoutdated agentlimit agentrulesdiffer \
-    certificateexpires clusterdown diskfull diskslow down jobinterrupted joboverdue leaderchanges \
-    limitnearlyreached memberlags noleader notready problem rebootoverdue requestsfail servicedown \
-    servicefailed serviceflapping servicenostandby splitbrain storenearlyfull twoclusters";
+    certificateexpires clusterdown diskfull diskslow down holderunreachable jobinterrupted \
+    joboverdue leaderchanges limitnearlyreached memberlags noleader notready problem rebootoverdue \
+    requestsfail servicedown servicefailed serviceflapping servicenostandby splitbrain \
+    storenearlyfull twoclusters";
 
 /// The text of each file by its path relative to the root. The text of a binary file is empty.
 pub type Files = BTreeMap<String, String>;
