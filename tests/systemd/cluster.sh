@@ -86,7 +86,6 @@ set_up() {
     hub_up
 
     [[ " $* " != *" renewals "* ]] || LIFE=1min
-    [[ $* != released_format ]] || FORMAT=7
     # The parts about Ansible and the manual boot and install their own machines.
     case $* in
         ansible_*) prepare_ansible ;;

@@ -12,7 +12,7 @@ QUESTION='(\[y/N\]|to continue:) '
 
 # section PAGE HEADING: prints a section without the indentation of its steps, and with our hosts.
 section() {
-    sed -n "/^###* $2\$/,/^##/p" "${DOCS:-$here/../../docs}/$1" |
+    sed -n "/^###* $2\$/,/^##/p" "$here/../../docs/$1" |
         sed -E -e 's/^   //; s/\bq([1-5])\b/web\1/g; s/\bapp1\b/web4/g; s/\b(app2|ops1)\b/web5/g' \
             -e 's/\bd1\b/web6/g; s/\bd2\b/web7/g; s/\bd3\b/web8/g' \
             -e 's/^(voter|member)#/web1,web2,web3#/; s/^other#/web2,web3#/' \
