@@ -34,6 +34,9 @@ pub const REQUEST_BYTES_MAX: usize = 1024 * 1024 + 512 * 1024;
 pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
 /// Maximum number of comparisons in a transaction, and of operations in each of its two lists.
 pub const TXN_OPERATIONS_MAX: usize = 128;
+/// Maximum number of operations and comparisons in one list, together with its nested transactions.
+/// Before format 10, it is [`TXN_OPERATIONS_MAX`].
+pub const TXN_NESTED_OPERATIONS_MAX: usize = 512;
 /// Maximum number of transactions inside of each other.
 pub const TXN_DEPTH_MAX: usize = 8;
 /// Maximum length in bytes of a lock's or election's name, before percent-encoding. Encoding may
