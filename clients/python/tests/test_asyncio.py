@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import sys
 import unittest
+from collections.abc import AsyncIterator, Awaitable, Callable
 
 import quorumd
 from harness import PATIENCE, Case, some, until
@@ -112,3 +113,132 @@ class Asyncio(Case, unittest.IsolatedAsyncioTestCase):
             reader = asyncio.create_task(mirror.next(PATIENCE))
             await asyncio.sleep(0)
         self.assertEqual((seen, await reader), (values, None))
+
+
+async def fail() -> None:
+    await asyncio.sleep(0)
+    raise KeyError
+
+
+class Gather(Case, unittest.IsolatedAsyncioTestCase):
+    """`gather` raises when its first child has ended, and leaves the others running."""
+
+    async def asyncSetUp(self) -> None:
+        asyncio.get_running_loop().slow_callback_duration = PATIENCE
+        self.aio = quorumd.AsyncClient(self.node.socket, retry_for=PATIENCE)
+        self.was_held_at_end: list[bool] = []
+
+    def is_held(self) -> bool:
+        holders = self.other.lock_view(self.name).holders
+        return bool(holders or self.other.election(self.name).leader)
+
+    async def work(self) -> None:
+        try:
+            await asyncio.sleep(2 * PATIENCE)
+        finally:
+            # This outlasts a premature release, and a second cancellation would interrupt it.
+            for _ in range(5):
+                await self.aio.put(self.name, "flushed")
+            self.was_held_at_end.append(self.is_held())
+
+    @contextlib.asynccontextmanager
+    async def block(self, kind: str) -> AsyncIterator[None]:
+        async with contextlib.AsyncExitStack() as stack:
+            enter = stack.enter_async_context
+            if kind == "lock":
+                await enter(self.aio.lock(self.name, ttl=3600))
+            elif kind == "election":
+                await enter(self.aio.lead(self.name, ttl=3600))
+            elif kind == "timed lock":
+                await enter(self.aio.lock_for(self.name, 3600, wait=PATIENCE))
+            elif kind == "step":
+                candidate = await enter(self.aio.candidate(self.name))
+                some(await candidate.step(3600, wait=PATIENCE))
+            else:
+                candidate = self.aio.candidate(self.name)
+                stack.push_async_callback(candidate.leave)
+                await enter(candidate.lead(grace=3600))
+            yield
+
+    async def assert_ends_first(self, kind: str, body: Callable[[], Awaitable[object]]) -> None:
+        self.was_held_at_end.clear()
+        with contextlib.suppress(KeyError, asyncio.TimeoutError):
+            async with self.block(kind):
+                await body()
+        self.assertEqual(self.was_held_at_end, [True], f"{kind}, {body.__name__}")
+        until(lambda: not self.is_held())
+
+    async def test_the_sibling_of_a_failed_child_ends_before_any_hand_over(self) -> None:
+        for kind in "lock", "election", "timed lock", "step", "leadership":
+            await self.assert_ends_first(kind, lambda: asyncio.gather(self.work(), fail()))
+
+    async def test_it_does_not_matter_how_the_block_awaits_it(self) -> None:
+        async def caught() -> None:
+            with contextlib.suppress(KeyError):
+                await asyncio.gather(asyncio.create_task(self.work()), fail())
+
+        async def in_a_task() -> None:
+            await asyncio.create_task(caught())
+
+        async def nested() -> None:
+            await asyncio.gather(asyncio.gather(self.work(), asyncio.sleep(PATIENCE)), fail())
+
+        async def in_a_sibling() -> None:
+            has_caught = asyncio.Event()
+
+            async def sibling() -> None:
+                await caught()
+                has_caught.set()
+                await asyncio.sleep(PATIENCE)
+
+            async def fail_later() -> None:
+                await has_caught.wait()
+                raise KeyError
+
+            await asyncio.gather(sibling(), fail_later())
+
+        async def timed_out() -> None:
+            await asyncio.wait_for(asyncio.gather(self.work(), asyncio.sleep(PATIENCE)), 0.01)
+
+        for body in caught, in_a_task, nested, in_a_sibling, timed_out:
+            await self.assert_ends_first("lock", body)
+
+    async def test_a_loss_waits_for_the_children_too(self) -> None:
+        with self.assertRaises(quorumd.HoldLost):
+            async with self.aio.lock(self.name, ttl=3600) as hold:
+                children = asyncio.gather(self.work(), asyncio.sleep(PATIENCE))
+                self.other.release_lock(self.name, hold.token)
+                await children
+        self.assertEqual(self.was_held_at_end, [False])
+
+    async def test_no_other_task_is_cancelled(self) -> None:
+        spared: list[asyncio.Future[object]] = []
+        has_reconnected = asyncio.Event()
+
+        def background() -> asyncio.Future[object]:
+            spared.append(asyncio.create_task(asyncio.sleep(2 * PATIENCE)))
+            return spared[-1]
+
+        async def reconnect() -> None:
+            with contextlib.suppress(KeyError):
+                await asyncio.gather(background(), fail())
+
+        async def pool() -> None:
+            with contextlib.suppress(asyncio.CancelledError):
+                some(asyncio.current_task()).cancel()
+                await asyncio.sleep(0)
+            await reconnect()
+            has_reconnected.set()
+            await asyncio.gather(background(), background())
+
+        for kind in "lock", "leadership":
+            has_reconnected.clear()
+            with self.assertRaises(KeyError):
+                async with self.block(kind):
+                    spared.append(asyncio.create_task(pool()))
+                    unawaited = asyncio.gather(background(), fail())
+                    await has_reconnected.wait()
+                    await asyncio.gather(asyncio.shield(background()), fail())
+            self.assertIsInstance(unawaited.exception(), KeyError)
+            await self.aio.is_alive()
+            self.assertEqual([task for task in spared if task.done()], [])

@@ -259,7 +259,6 @@ class WithScript(unittest.TestCase):
         with self.assertLogs("quorumd", "WARNING"):
             asyncio.run(main())
 
-    @unittest.skipIf(sys.version_info < (3, 11), "tasks do not count their cancellations")
     def test_a_child_of_gather_that_swallows_the_loss_ends_before_the_block(self) -> None:
         async def stubborn() -> None:
             with contextlib.suppress(asyncio.CancelledError):
@@ -402,7 +401,6 @@ class WithDaemon(Case):
             asyncio.run(main(signals))
             until(lambda: not self.leader())
 
-    @unittest.skipIf(sys.version_info < (3, 11), "tasks do not count their cancellations")
     def test_a_block_that_catches_its_timeout_leads_until_its_children_have_ended(self) -> None:
         leaders: list[int | None] = []
 
@@ -416,7 +414,7 @@ class WithDaemon(Case):
             candidate = quorumd.AsyncClient(self.client.socket).candidate(self.name)
             async with candidate, candidate.lead(grace=0.1) as leadership:
                 child = asyncio.create_task(stubborn(), name="flusher")
-                with contextlib.suppress(TimeoutError):
+                with contextlib.suppress(asyncio.TimeoutError):
                     await asyncio.wait_for(asyncio.gather(child, asyncio.sleep(PATIENCE)), 0.01)
             self.assertEqual(leaders, [leadership.token])
 

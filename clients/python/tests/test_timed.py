@@ -3,9 +3,11 @@
 import asyncio
 import signal
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import quorumd
 from harness import ODD_NAMES, PATIENCE, Case, some, until
+from quorumd._call import Call
 
 
 class TimedLocks(Case):
@@ -40,6 +42,17 @@ class TimedLocks(Case):
         first.release()
         self.assertEqual(self.holders(), [second.token])
 
+    def test_a_takeover_is_reported_once_like_an_overrun(self) -> None:
+        with self.assertRaises(quorumd.HoldLost), self.client.lock_for(self.name, 3600) as lock:
+            self.other.release_lock(self.name, lock.token)
+        with self.assertRaises(KeyError), self.client.lock_for(self.name, 3600) as lock:
+            self.other.release_lock(self.name, lock.token)
+            raise KeyError
+        with self.client.lock_for(self.name, 3600) as lock:
+            self.other.release_lock(self.name, lock.token)
+            self.assertRaises(quorumd.HoldLost, lock.release)
+        lock.release()
+
     def test_an_extension_never_shortens_or_acquires(self) -> None:
         lock = self.client.lock_for(self.name, PATIENCE)
         lock.extend(10 * PATIENCE)
@@ -64,6 +77,19 @@ class TimedLocks(Case):
         client = quorumd.Client(self.proxy(cut_after=0), retry_for=PATIENCE)
         with client, client.lock_for(self.name, PATIENCE) as lock:
             self.assertEqual(self.holders(), [lock.token])
+
+    def test_the_retry_of_a_release_is_no_takeover(self) -> None:
+        with quorumd.Client(self.node.socket, retry_for=PATIENCE) as client:
+            lock = client.lock_for(self.name, 3600)
+            once = Call._once
+
+            async def twice(call: Call, timeout: float, deadline: float) -> bytes:
+                await once(call, timeout, deadline)
+                return await once(call, timeout, deadline)
+
+            with mock.patch.object(Call, "_once", twice):
+                lock.release()
+        self.assertEqual(self.holders(), [])
 
     def test_holder_and_waiter_survive_a_restart(self) -> None:
         first = self.client.lock_for(self.name, PATIENCE)

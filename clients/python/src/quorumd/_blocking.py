@@ -155,7 +155,8 @@ class Acquiring(Guarded, Stream[Waiting]):
 class TimedLock:
     """A lock that is held until its deadline, `release`, or the end of `with`.
 
-    Nothing interrupts a block that overruns the deadline, but its end raises `HoldLost`.
+    Nothing interrupts a block that overruns the deadline or is taken over, but its end raises
+    `HoldLost`.
     """
 
     def __init__(self, twin: AsyncTimedLock) -> None:

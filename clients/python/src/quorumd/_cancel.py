@@ -4,30 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import contextvars
-import logging
 import sys
 import weakref
 
 from ._follower import Validity
+from ._gathers import INSIST_EVERY, Block, is_cancelling
 from ._wait import NEVER, in_this_loop, now
-
-_log = logging.getLogger("quorumd")
 
 # Work that has survived its cancellation needs its grace again, and at least this long.
 _TIME_TO_STOP_MIN = 1.0
-_INSIST_EVERY = 0.1
-
-# The blocks in which a task runs, or was started.
-_BLOCKS = contextvars.ContextVar[frozenset[object]]("quorumd.blocks")
 
 
-def _was_started_in(block: object, task: asyncio.Task[object]) -> bool:
+def _was_started_in(block: Block, task: asyncio.Task[object]) -> bool:
     if sys.version_info >= (3, 12):
         contexts = [task.get_context()]
     else:  # Python 3.11 hides that context, but a `TaskGroup` gives its callback a copy.
         contexts = [context for _, context in getattr(task, "_callbacks", None) or ()]
-    return any(block in context.get(_BLOCKS, ()) for context in contexts)
+    return any(block.is_in(context) for context in contexts)
 
 
 class CancelOnLoss:
@@ -39,23 +32,18 @@ class CancelOnLoss:
     """
 
     def __init__(self, name: str, standing: Validity, *, insists: bool) -> None:
-        task = asyncio.current_task()
-        assert task
-        self._name = name
-        self._task = task
+        self._block = Block(name)
+        self._task = self._block.task
         self._standing = standing
         self._insists = insists
         self._message = f"{name!r} is lost"
         self._has_ended = False
         self._cancellations = 0
-        self._has_warned = False
         self._insist_at = NEVER
         self._others_at_entry = self._others_at_loss = self._other_cancellations()
         # On Python 3.11, a callback that the block adds to an older task carries the mark too.
         # Only a block that insists looks for its children.
-        self._older_tasks = weakref.WeakSet(asyncio.all_tasks() if insists else {task})
-        self._mark = object()
-        _BLOCKS.set(_BLOCKS.get(frozenset()) | {self._mark})
+        self._older_tasks = weakref.WeakSet(asyncio.all_tasks() if insists else ())
         look = in_this_loop(self._look)
         self._listening = contextlib.ExitStack()
         self._listening.enter_context(standing.listening(look))
@@ -76,9 +64,9 @@ class CancelOnLoss:
 
     def _insist(self) -> None:
         if not (self._has_ended or self._task.done()):
-            self._cancel_again(self._cancelled_children())
+            self._block.cancel_again(self._cancelled_children(), self._message)
             self._cancel()
-            self._task.get_loop().call_later(_INSIST_EVERY, self._insist)
+            self._task.get_loop().call_later(INSIST_EVERY, self._insist)
 
     def _cancel(self) -> None:
         self._others_at_loss = self._other_cancellations()
@@ -89,38 +77,15 @@ class CancelOnLoss:
 
         This spares a task that nobody has cancelled, such as that of a connection pool.
         """
-        if sys.version_info >= (3, 11):
-            return [
-                task
-                for task in asyncio.all_tasks().difference(self._older_tasks)
-                if task.cancelling() and _was_started_in(self._mark, task)
-            ]
-        return []
+        return [
+            task
+            for task in asyncio.all_tasks().difference(self._older_tasks)
+            if is_cancelling(task) and _was_started_in(self._block, task)
+        ]
 
-    def _cancel_again(self, children: list[asyncio.Task[object]]) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            tasks = ", ".join(sorted(task.get_name() for task in children or [self._task]))
-            _log.warning("the work of %r has not ended: cancelling %s again", self._name, tasks)
-        for task in children:
-            task.cancel(self._message)
-
-    async def wait_for_children(self) -> None:
-        """Waits for the block's cancelled tasks. Call this after `end`.
-
-        They can outlast the block, because `asyncio.gather` raises when its first child has ended.
-        """
-        insist_at = min(self._insist_at, self._time_to_insist())
-        interruption = None
-        while stopping := self._cancelled_children():
-            if now() >= insist_at:
-                self._cancel_again(stopping)
-            try:
-                await asyncio.wait(stopping, timeout=_INSIST_EVERY)
-            except asyncio.CancelledError as cancelled:
-                interruption = cancelled
-        if interruption:
-            raise interruption
+    async def end_children(self) -> None:
+        """Call this after `end`, and before the hand-over."""
+        await self._block.end(min(self._insist_at, self._time_to_insist()))
 
     def _other_cancellations(self) -> int:
         """Before Python 3.11, tasks do not count them."""
@@ -132,7 +97,6 @@ class CancelOnLoss:
         """Returns True if the block has ended with the loss's cancellation, and with no other."""
         self._has_ended = True
         self._listening.close()
-        _BLOCKS.set(_BLOCKS.get(frozenset()) - {self._mark})
         others = self._other_cancellations()
         if sys.version_info >= (3, 11):
             for _ in range(self._cancellations):

@@ -16,6 +16,7 @@ from ._call import Call, Daemon, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, seconds, to_bytes
 from ._errors import Connect, Error, LockHeld
 from ._fence import Fence
+from ._gathers import Block
 from ._leadership import LEFT, AsyncLeadership, Term
 from ._own_lease import LEAVE_WITHIN
 from ._threads import native_thread
@@ -104,6 +105,8 @@ class AsyncCandidate:
         self._value = None if value is None else to_bytes(value)
         self._candidacy: _Candidacy | None = None
         self._has_warned = False
+        self._block: Block | None = None
+        self._steps_end = -NEVER
 
     async def step(self, length: Duration, *, wait: Duration | None = 0) -> Step | None:
         """Requests to lead for `length`, and repeats the request for up to `wait` (None: no limit).
@@ -150,6 +153,7 @@ class AsyncCandidate:
                 break
             if isinstance(outcome, LeadAnswer):
                 candidacy.token = outcome.token
+                self._steps_end = max(self._steps_end, sent + length)
                 return Step(self._name, outcome, sent + length, candidacy)
             if now() >= give_up:
                 return outcome
@@ -169,13 +173,18 @@ class AsyncCandidate:
             await call.within(retry_for=self._daemon.retry_for).fetch()
 
     async def __aenter__(self) -> Self:
+        self._block = Block(os.fsdecode(self._name))
         return self
 
     async def __aexit__(self, _kind: object, error: object, _traceback: object) -> None:
-        if isinstance(error, Exception) or (isinstance(error, SystemExit) and error.code):
-            await self._resign_after_failure()
-        else:
-            await self._leave_quietly(self._candidacy)
+        try:
+            if self._block:
+                await self._block.end((now() + self._steps_end) / 2)
+        finally:
+            if isinstance(error, Exception) or (isinstance(error, SystemExit) and error.code):
+                await self._resign_after_failure()
+            else:
+                await self._leave_quietly(self._candidacy)
 
     async def _resign_after_failure(self) -> None:
         """Hands over, but keeps this host in the list of services, so that operators miss it."""

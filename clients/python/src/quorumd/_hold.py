@@ -213,5 +213,9 @@ class AsyncHold(BaseHold, AsyncOwner):
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
         assert self._block
         was_stopped = self._block.end(error)
-        if (loss := await self._leave()) and (error is None or was_stopped):
+        try:
+            await self._block.end_children()
+        finally:
+            loss = await self._leave()
+        if loss and (error is None or was_stopped):
             raise HoldLost(self.name, loss) from error

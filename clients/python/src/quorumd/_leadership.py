@@ -239,7 +239,7 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
     async def __aexit__(self, _: object, error: BaseException | None, __: object) -> None:
         was_stopped = self._block.end(error)
         try:
-            await self._block.wait_for_children()
+            await self._block.end_children()
         finally:
             loss = await self._term().end()
         if loss and (error is None or was_stopped):

@@ -13,6 +13,7 @@ from ._call import Call, Daemon, pauses, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, to_bytes
 from ._errors import Error, HoldLost, Invalid
 from ._fence import Fence
+from ._gathers import Block
 from ._own_lease import LEAVE_WITHIN
 from ._wait import NEVER, now, sleep_until
 from .messages import Loss, TimedLockAnswer
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
 
 _NOT_HELD = "lock_not_held"
 _OVERRUN = Loss(kind="expired", reason="the work has outlasted the timed lock")
+_TAKEN = Loss(kind="reported", reason="somebody else has ended the timed lock before its deadline")
 
 
 class _Retries:
@@ -76,7 +78,8 @@ async def acquire_timed(
 class AsyncTimedLock:
     """A lock that is held until its deadline, `release`, or the end of `async with`.
 
-    Nothing cancels a block that overruns the deadline, but its end raises `HoldLost`.
+    Nothing cancels a block that overruns the deadline or is taken over, but its end raises
+    `HoldLost`.
     """
 
     def __init__(self, daemon: Daemon, name: Data, granted: TimedLockAnswer, sent: float) -> None:
@@ -89,6 +92,7 @@ class AsyncTimedLock:
         self._valid_until = sent + granted.until_ms / 1000
         self._pid = os.getpid()
         self._is_released = False
+        self._block: Block | None = None
 
     def __repr__(self) -> str:
         return f"<TimedLock token={self.token} remaining={self.remaining():.3f}>"
@@ -126,33 +130,55 @@ class AsyncTimedLock:
     async def release(self) -> None:
         """Releases the lock, so stop the work first. If this fails, the lock ends by itself.
 
-        Raises `HoldLost` if the deadline has passed. Does nothing in a forked child.
+        Raises `HoldLost` if the deadline has passed, or if somebody else has ended the lock early,
+        as a takeover with `--now` does. Does nothing in a forked child.
         """
         if self._pid != os.getpid():
             return
-        if self._is_active() and not self.remaining():
-            await self.__aexit__(None, None, None)
 
-        self._is_released = True
+        if self._is_active() and not self.remaining():
+            loss = await self._leave()
+        else:
+            # Without an idempotency key, a retry would take its own release for a takeover.
+            loss = await self._release(self._call("DELETE").write(), NEVER)
+        if loss:
+            raise HoldLost(os.fsdecode(self._name), loss)
+
+    async def _release(self, call: Call, deadline: float) -> Loss | None:
+        """Returns a loss if the lock had ended while this program still relied on it."""
+        was_active, self._is_released = self._is_active(), True
         try:
-            await self._call("DELETE").within(retry_for=self._daemon.retry_for).fetch()
+            await call.fetch(deadline)
         except Error as error:
             if error.code != _NOT_HELD:
                 raise
+            # After the deadline, the lock may have ended by itself while the request was under way.
+            if was_active and now() < self._valid_until:
+                return _TAKEN
+        return None
+
+    async def _leave(self) -> Loss | None:
+        """Releases the lock with one attempt. If the lock was already lost, returns how."""
+        if not self._is_active():
+            return None
+
+        loss = None if self.remaining() else _OVERRUN
+        with contextlib.suppress(Error):  # The lock ends by itself.
+            loss = await self._release(self._call("DELETE"), now() + LEAVE_WITHIN) or loss
+        return loss
 
     async def __aenter__(self) -> Self:
+        self._block = Block(os.fsdecode(self._name))
         return self
 
     async def __aexit__(self, _: object, error: object, __: object) -> None:
-        if not self._is_active():
-            return
-
-        is_overrun = not self.remaining()
-        self._is_released = True
-        with contextlib.suppress(Error):  # The lock ends by itself.
-            await self._call("DELETE").fetch(now() + LEAVE_WITHIN)
-        if is_overrun and error is None:
-            raise HoldLost(os.fsdecode(self._name), _OVERRUN)
+        try:
+            if self._block:
+                await self._block.end(now() + self.remaining() / 2)
+        finally:
+            loss = await self._leave()
+        if loss and error is None:
+            raise HoldLost(os.fsdecode(self._name), loss)
 
     def _is_active(self) -> bool:
         return not self._is_released and self._pid == os.getpid()
