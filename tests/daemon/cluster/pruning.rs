@@ -3,18 +3,18 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
-use std::process::Command;
 
 use quorumd::engine::wire::FORMAT;
 use tempfile::TempDir;
 
-use super::upgrade::RELEASED_FORMAT;
 use crate::manual::pods::job_command;
 use crate::support::clock;
 use crate::support::harness::{
-    Cluster, Node, Options, expect_ctl, has, quorumctl, quorumd, released_quorumctl,
-    test_directory, wait_until,
+    Cluster, Node, Options, expect_ctl, has, quorumctl, quorumd, test_directory, wait_until,
 };
+
+/// The last format whose backups do not name their cluster.
+const FORMAT_WITHOUT_IDS: u32 = 8;
 
 #[derive(Clone, Copy, Debug)]
 enum Job {
@@ -148,7 +148,7 @@ fn the_newest_backup_of_a_replaced_cluster_stays_until_it_is_deleted() {
 
 #[test]
 fn a_fixed_name_is_replaced_only_by_a_backup_of_the_same_cluster() {
-    for format in [RELEASED_FORMAT, FORMAT] {
+    for format in [FORMAT_WITHOUT_IDS, FORMAT] {
         let (lost, empty, directory) = (single(format), single(FORMAT), test_directory());
         let file = directory.path().join("today.backup");
         let save = format!("backup save {}", file.display());
@@ -221,19 +221,15 @@ fn encrypted_files_links_and_directories_are_left_alone() {
 }
 
 #[test]
-fn a_cluster_that_is_replaced_in_the_released_format_keeps_its_backup() {
-    let (lost, mut empty) = (single(RELEASED_FORMAT), single(RELEASED_FORMAT));
+fn a_cluster_that_is_replaced_in_format_8_keeps_its_backup() {
+    let (lost, mut empty) = (single(FORMAT_WITHOUT_IDS), single(FORMAT_WITHOUT_IDS));
     let mut nights = Nights::new();
     nights.pass(2, &lost.nodes[0]);
     nights.pass(3, &empty.nodes[0]);
     nights.assert_left(&[2, 4, 5]);
 
-    // Until the switch, the upgrade can be undone.
     let [file, _] = nights.files(5);
     assert!(fs::read(&file).unwrap().starts_with(b"quorumd backup format \x01\0\0\0"));
-    let inspected =
-        Command::new(released_quorumctl()).args(["backup", "inspect"]).arg(file).output();
-    assert!(inspected.unwrap().status.success());
 
     restart_in(FORMAT, &mut empty.nodes[0]);
     nights.pass(2, &empty.nodes[0]);
@@ -256,7 +252,7 @@ fn a_long_outage_during_the_upgrade_leaves_no_backup_behind() {
         node.port.address
     );
     fs::write(&node.config, config).unwrap();
-    node.format = RELEASED_FORMAT;
+    node.format = FORMAT_WITHOUT_IDS;
     node.run();
     node.until_ready();
     nights.save(&node);

@@ -10,12 +10,12 @@ mod stored;
 use quorumd::engine::wire::FORMAT;
 use serde_json::Value;
 
-use crate::support::harness::{Cluster, Node, Options, Process, expect_ctl, quorumctl, wait_until};
+use crate::support::harness::{Cluster, Node, Options, Process, quorumctl, wait_until};
 use crate::support::http::get;
 use crate::support::workload::Load;
 
 /// The format of the last release.
-pub(super) const RELEASED_FORMAT: u32 = 8;
+const RELEASED_FORMAT: u32 = 9;
 
 /// Restarts a node with a version that can read this format, while clients write through the other
 /// nodes. No write may fail.
@@ -51,8 +51,6 @@ fn rolling_upgrade_fails_no_write_and_loses_no_lease() {
         lock["holders"][0]["token"].as_u64()
     };
     let held = wait_until("the lock is held", || token(&cluster));
-    let refusal = expect_ctl(cluster.socket(1), 4, &format!("lock nightly --release {held}"));
-    assert!(refusal.contains("--now"), "{refusal}");
 
     // One host returns to the old version, and is upgraded again.
     for (node, format) in [(0, FORMAT), (1, FORMAT), (0, RELEASED_FORMAT), (0, FORMAT)] {

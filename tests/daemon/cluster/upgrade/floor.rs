@@ -302,3 +302,13 @@ fn a_program_cannot_be_limited_to_a_format_below_8() {
     assert_eq!(cluster.nodes[0].status().unwrap()["format"], FLOOR);
     cluster.nodes[0].put("k", "v").expect(201);
 }
+
+#[test]
+fn a_takeover_in_format_8_needs_now() {
+    let mut cluster = Cluster::prepare(&Options { size: Some(1), ..Options::default() });
+    cluster.nodes[0].format = 8;
+    cluster.restart_node(0);
+    let lock = post(cluster.socket(0), "/v1/locks/l?for=1h", "").expect(200).json();
+    let refusal = expect_ctl(cluster.socket(0), 4, &format!("lock l --release {}", lock["token"]));
+    assert!(refusal.contains("--now"), "{refusal}");
+}

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::archive::{check_responses, in_own_network, start_cluster};
 use super::archive::{unpack, unpack_cluster, until_upgraded};
-use crate::ctl::key_log;
+use crate::ctl::{files, key_log};
 use crate::locks::fenced;
 use crate::support::agents::Agent;
 use crate::support::clock;
@@ -86,8 +86,14 @@ fn a_cluster_of_format_7_opens_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cluster_of_format_8_opens_whole() {
     open_released_cluster("format_8_cluster");
+}
+
+#[test]
+fn a_cluster_of_format_9_opens_whole() {
+    open_released_cluster("format_9_cluster");
 }
 
 /// The archive has the volumes of three voters that have jumped after an outage of eight hours, and
@@ -129,6 +135,12 @@ fn a_declared_cluster_of_format_5_opens_and_its_token_admits_a_new_learner() {
 #[ignore = "slow"]
 fn a_declared_cluster_of_format_8_opens_and_its_token_admits_a_new_learner() {
     open_declared_cluster("format_8_declared");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_declared_cluster_of_format_9_opens_and_its_token_admits_a_new_learner() {
+    open_declared_cluster("format_9_declared");
 }
 
 /// The archive has the volumes of three voters and an ephemeral learner, their secret and join
@@ -177,6 +189,13 @@ fn an_agent_of_format_6_keeps_its_rights_and_its_candidates() {
 #[ignore = "slow"]
 fn an_agent_of_format_8_keeps_its_rights_and_its_candidates() {
     open_agent("format_8_agent");
+}
+
+/// As for format 8. The step files have bounds, and the numbers have risen since the lock's grant.
+#[test]
+#[ignore = "slow"]
+fn an_agent_of_format_9_keeps_its_rights_and_its_candidates() {
+    open_agent("format_9_agent");
 }
 
 /// The archive has three voters and an agent, with their secret and its token. The agent had
@@ -242,6 +261,45 @@ fn adopt_step_files(directory: &Path) {
         content["place"] = format!("{kernel} {} {}", metadata.dev(), metadata.ino()).into();
         fs::write(file, content.to_string()).unwrap();
     }
+}
+
+/// The archive has a node, and the state directory that `quorumctl files` of 0.8.0 has used with
+/// the two configurations below. Since the keys were published, another client has deleted
+/// `in/deleted` and set `in/edited`.
+#[test]
+fn the_notes_of_rendered_files_and_publishers_of_format_9_still_count() {
+    if !in_own_network() {
+        return;
+    }
+    let cluster = start_cluster("format_9_files");
+    let node = &cluster.nodes[0];
+    let once = |configuration: &str| {
+        files::configure(node, configuration);
+        let (status, output) = files::once(node);
+        assert_eq!(status, 0, "{output}");
+    };
+    let keys = |prefix: &str| expect_ctl(&node.socket, 0, &format!("list {prefix}"));
+    for directory in ["drop", "second"] {
+        fs::write(node.home.join(directory).join("changed"), "3").unwrap();
+        fs::remove_file(node.home.join(directory).join("removed")).unwrap();
+    }
+
+    let first = "\
+files_directories: [HOME/out]
+files:
+  one: {path: HOME/out/one, key: app/one, reload: [/usr/bin/touch, HOME/reloaded]}
+publish:
+  drop: {directory: drop, prefix: in/, on_conflict: key_wins}
+";
+    once(first);
+    assert_eq!(keys("in/"), "in/changed\t3\nin/edited\ttheirs\n");
+    assert!(!node.home.join("reloaded").exists(), "the reload was repeated");
+    node.put("app/one", "new").expect(200);
+    once(first);
+    assert!(node.home.join("reloaded").exists());
+
+    once("publish: {drop: {directory: second, prefix: second/, on_conflict: key_wins}}");
+    assert_eq!(keys("second/"), "second/changed\t3\n");
 }
 
 /// The key `k` was set to 1 and 2, the last change was undone, the history was compacted, and the
