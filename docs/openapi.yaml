@@ -1115,11 +1115,12 @@ paths:
           schema: {$ref: "#/components/schemas/DurationText"}
         - name: id
           in: query
+          required: true
           description: >-
-            Names the candidate within its user and host. Without it, the candidate is the calling
-            process. Required on a TCP port. While the process in `pid` has a step, callers other
-            than that process and its descendants get 409.
+            A random text that names the candidate within its user and host. While the process in
+            `pid` has a step, callers other than that process and its descendants get 409.
           schema: {type: string, minLength: 1, maxLength: 256}
+          example: 5d1c0b7e9a3f4c28
         - name: value
           in: query
           description: The value to publish, such as an address. Without it, the value stays.
@@ -1150,10 +1151,12 @@ paths:
       parameters:
         - name: id
           in: query
+          required: true
           description: >-
             The candidate, as in its requests for steps. While the process in their `pid` has a
             step, callers other than that process and its descendants get 409.
           schema: {type: string, minLength: 1, maxLength: 256}
+          example: 5d1c0b7e9a3f4c28
         - {$ref: "#/components/parameters/timeout"}
       responses:
         "200":
@@ -2362,7 +2365,9 @@ components:
       description: >-
         A text that identifies the request. If the same user repeats the request with the same text
         within 10 minutes, the daemon returns the first outcome and does not apply the request
-        again. Never share a key: two callers that request a lock with the same key both hold it.
+        again. If a lock, election or lease names a process, the key belongs to that process, and if
+        it is bound to its connection, the key is ignored. Other callers that request a lock with
+        the same key all hold it, so draw a random key.
       schema: {type: string, pattern: "^[!-~]{1,128}$"}
     Quorumd-Takeover:
       name: Quorumd-Takeover

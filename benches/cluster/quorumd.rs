@@ -216,12 +216,12 @@ impl Session for Client {
     }
 
     async fn wait_for(&mut self, grant: Grant, name: &str, _lease: &str) -> Result<String> {
-        let (resource, seconds) = match grant {
-            Grant::Lock(seconds) => ("locks", seconds),
-            Grant::Step(seconds) => ("lead", seconds),
-        };
         let pid = std::process::id();
-        let target = format!("/v1/{resource}/{name}?for={seconds}s&wait=1m&pid={pid}");
+        let request = match grant {
+            Grant::Lock(seconds) => format!("locks/{name}?for={seconds}s"),
+            Grant::Step(seconds) => format!("lead/{name}?for={seconds}s&id={pid}"),
+        };
+        let target = format!("/v1/{request}&wait=1m&pid={pid}");
         loop {
             let (status, body) = self.http.call("POST", &target, b"").await?;
             // A waiting candidate is told when it has to repeat its request.

@@ -80,7 +80,7 @@ def keepalive(cluster: Cluster) -> Passes:
 
 def lead(cluster: Cluster) -> Passes:
     client = cluster.followers[0].connect()
-    return _repeat(lambda: client.call("POST", "/v1/lead/bench?for=60s"))
+    return _repeat(lambda: client.call("POST", "/v1/lead/bench?for=60s&id=a"))
 
 
 def lock_cycle(cluster: Cluster) -> Passes:

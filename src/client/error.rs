@@ -36,7 +36,8 @@ pub enum Error {
         /// The reason for the rejection.
         detail: String,
     },
-    /// A timed lock was released after its deadline, so another holder may have run meanwhile.
+    /// A timed lock had run out or was taken over before its release, so another holder may have
+    /// run meanwhile.
     #[error("the work has outlasted its timed lock")]
     Overrun,
     /// The daemon responded with an error.

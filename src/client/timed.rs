@@ -119,11 +119,16 @@ impl TimedLock {
 
     /// Releases the lock, so stop the work first. If this fails, the lock ends by itself.
     ///
-    /// Fails with [`Error::Overrun`] if the deadline had passed before this call.
+    /// Fails with [`Error::Overrun`] if the deadline had passed before this call, or if somebody
+    /// else has ended the lock early, as a takeover with `--now` does.
     pub async fn release(self) -> Result<ReleaseAnswer, Error> {
         let is_overrun = self.remaining().is_zero();
         let released = self.client.json(&self.call(Method::DELETE)).await;
-        if is_overrun { Err(Error::Overrun) } else { released }
+
+        // After the deadline, the lock may have ended by itself while the release was under way.
+        let has_ended = released.as_ref().is_err_and(|it| it.code() == Some(Code::LockNotHeld));
+        let was_taken = has_ended && !self.remaining().is_zero();
+        if is_overrun || was_taken { Err(Error::Overrun) } else { released }
     }
 
     fn call(&self, method: Method) -> Call {

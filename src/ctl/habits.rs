@@ -96,7 +96,7 @@ const OPTIONS: &[Habit] = &[
 ];
 
 const LEAD: &str = "use `quorumctl elect NAME -- COMMAND`, or in a program POST \
-                    /v1/lead/NAME?for=5s; `quorumctl status` shows the Raft leader";
+                    /v1/lead/NAME?for=5s&id=RANDOM; `quorumctl status` shows the Raft leader";
 const ADDRESS: &str = "since 0.8.0, move the address file to /etc/quorumd/services, and replace \
                        quorumd-address@NAME with quorumd-service@NAME; `quorumctl status` shows \
                        which host has a virtual IP";

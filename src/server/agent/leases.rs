@@ -16,6 +16,7 @@ use crate::host::Caller;
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::stream::Body;
+use crate::sidecar::key_scope::KeyScope;
 use crate::sidecar::protocol::{EXITS_PATH, LEASE_PID_HEADER, write_header};
 use crate::sidecar::watched_leases::LeaseProcess;
 
@@ -34,7 +35,9 @@ pub(super) async fn forward(
     caller: &Caller,
     mut call: Call,
 ) -> Result<Reply, ApiError> {
-    let process = LeaseProcess::named_by(caller, &Params::parse(call.param("pid"), &["pid"])?)?;
+    let params = Params::parse(call.param("pid"), &["pid"])?;
+    let process = LeaseProcess::named_by(caller, &params)?;
+    KeyScope::of_pid(process.process(), caller, &params).narrow_header(&mut call.headers)?;
     call.name_process(process.pid().or(caller.pid));
     if call.param("pid").is_some() {
         call.set_param("pid", None);

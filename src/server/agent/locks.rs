@@ -26,6 +26,7 @@ use crate::node::Clock;
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::inherited::this_sidecar;
+use crate::sidecar::key_scope::KeyScope;
 use crate::sidecar::protocol::{
     ALIVE_EVERY, ALIVE_PATH, CLOCKS_HEADER, GENERATION_HEADER, GIVEN_UP_HEADER, GONE_HEADER,
     GRANT_HEADER, GRANTS_PATH, LEEWAY_HEADER, OWNER_HEADER, Owner, OwnerEnd, read_header,
@@ -122,7 +123,9 @@ pub(super) async fn respond(
         return Ok(reply);
     }
 
-    let pid = &workers.named_by(caller, &Params::parse(call.param("pid"), &["pid"])?)?;
+    let params = Params::parse(call.param("pid"), &["pid"])?;
+    let pid = &workers.named_by(caller, &params)?;
+    KeyScope::of_pid(pid.process(), caller, &params).narrow_header(&mut call.headers)?;
     call.set_param("pid", None);
     call.name_process(pid.or_caller(caller));
     let key = call.headers.get(IDEMPOTENCY_KEY).filter(|_| token.is_none());

@@ -40,16 +40,16 @@ pub(crate) fn repeat_now() -> Response<Body> {
 
 /// The result is stored, so a new version must compute the same one to keep the leader.
 pub(crate) fn identity(caller: &Caller, name: &str, id: Option<&str>) -> Result<String, ApiError> {
-    let process = || caller.process.as_ref()?.identity().lasting_name();
-    let Some(candidate) = id.map(|id| format!("id {id}")).or_else(process) else {
+    // The calling process is no substitute, because all its threads would lead together.
+    let Some(id) = id else {
         return Err(ApiError::invalid(
-            "the calling process is unknown, as it is on a TCP port: add \"id\" with a random \
-             text, which each copy of the program draws when it starts",
+            "\"id\" is missing: give each process, thread or task that competes a random text, \
+             which it sends with all its requests, as in ?for=5s&id=RANDOM",
         ));
     };
 
     // A clone of this host runs the same scripts with the same ids, but on another kernel.
     let kernel = ProcessIdentity::current_kernel();
-    let all = format!("{kernel} {} {} {name} {candidate}", caller.uid, name.len());
+    let all = format!("{kernel} {} {} {name} id {id}", caller.uid, name.len());
     Ok(BASE64_STANDARD_NO_PAD.encode(digest(&SHA256, all.as_bytes())))
 }

@@ -32,8 +32,7 @@ pub enum LeaseProcess {
     Ignored(&'static str),
     Open {
         pidfd: AsyncFd<OwnedFd>,
-        /// The id in the sidecar's PID namespace, if that shows the process.
-        pid: Option<u32>,
+        process: Arc<Process>,
     },
 }
 
@@ -53,22 +52,26 @@ impl LeaseProcess {
                 caller.self_or_ancestor(u32::try_from(pid).unwrap_or(u32::MAX))
             }
         };
-        Ok(process.and_then(|process| Self::open(&process)).unwrap_or_else(Self::Ignored))
+        Ok(process.and_then(Self::open).unwrap_or_else(Self::Ignored))
     }
 
-    fn open(process: &Process) -> Result<Self, &'static str> {
+    fn open(process: Arc<Process>) -> Result<Self, &'static str> {
         let pidfd = process.as_fd().try_clone_to_owned().ok().filter(|it| !is_reserved_file(it));
         let pidfd = pidfd.and_then(|pidfd| watch_readable(pidfd).ok());
         let pidfd = pidfd.ok_or("the daemon has too many open files")?;
-        Ok(Self::Open { pidfd, pid: Some(process.pid()).filter(|pid| *pid > 0) })
+        Ok(Self::Open { pidfd, process })
     }
 
-    /// Returns the process that lists show in place of the caller.
-    pub fn pid(&self) -> Option<u32> {
+    pub fn process(&self) -> Option<&Process> {
         match self {
             Self::Absent | Self::Ignored(_) => None,
-            Self::Open { pid, .. } => *pid,
+            Self::Open { process, .. } => Some(process),
         }
+    }
+
+    /// Returns the process that lists show in place of the caller, if this PID namespace shows it.
+    pub fn pid(&self) -> Option<u32> {
+        self.process().map(Process::pid).filter(|pid| *pid > 0)
     }
 
     /// Returns the fields of the response, unless the lease itself rules a watch out.

@@ -18,7 +18,7 @@ use tokio::io::unix::AsyncFd;
 use super::http::params::Params;
 use super::http::problem::ApiError;
 use super::inherited::this_sidecar;
-use crate::host::{Caller, Process, ProcessIdentity, is_reserved_file};
+use crate::host::{Caller, Process, is_reserved_file};
 
 /// How often a watch looks whether it is still needed.
 const CHECK_EVERY: Duration = Duration::from_secs(30);
@@ -65,6 +65,13 @@ impl NamedPid {
         }
     }
 
+    pub fn process(&self) -> Option<&Process> {
+        match self {
+            Self::Absent | Self::Ignored(_) => None,
+            Self::Watched(watch) => Some(&watch.process),
+        }
+    }
+
     /// Returns the process that lists show: the named one, or else the caller.
     pub fn or_caller(&self, caller: &Caller) -> Option<u32> {
         match self {
@@ -75,11 +82,7 @@ impl NamedPid {
 
     /// Returns who relies on a grant to this request, without a number and a deadline.
     pub fn owner(&self) -> Owner {
-        let process = match self {
-            Self::Absent | Self::Ignored(_) => None,
-            Self::Watched(watch) => Some(watch.process.identity()),
-        };
-        let process = process.and_then(ProcessIdentity::unique_text);
+        let process = self.process().and_then(|process| process.identity().unique_text());
         Owner { sidecar: this_sidecar(), number: None, process, deadline: None }
     }
 
@@ -121,6 +124,13 @@ impl Workers {
         caller: &Caller,
         params: &Params<'_>,
     ) -> Result<NamedPid, ApiError> {
+        if params.bytes("pid").is_some_and(|pid| pid == "self") {
+            return Err(ApiError::invalid(
+                "\"pid\": steps and timed locks do not accept self, because in a script that \
+                 would be curl, which exits before the work begins: send the number of the \
+                 process that does the work, or leave \"pid\" out",
+            ));
+        }
         let Some(pid) = params.number("pid")? else { return Ok(NamedPid::Absent) };
         let pid = u32::try_from(pid).unwrap_or(u32::MAX);
         match self.watch(caller, pid) {

@@ -64,11 +64,11 @@ pub(super) fn connect(agents: &AgentCluster, rule: &str, host: &'static str) -> 
 }
 
 fn step(agent: &Agent) -> Answer {
-    post(&agent.socket, "/v1/lead/billing?for=1h", "")
+    post(&agent.socket, "/v1/lead/billing?for=1h&id=a", "")
 }
 
 fn leave(agent: &Agent) {
-    ask(&agent.socket, "DELETE /v1/lead/billing", &[], b"").expect(200);
+    ask(&agent.socket, "DELETE /v1/lead/billing?id=a", &[], b"").expect(200);
 }
 
 fn lead_and_crash(agent: &Direct, name: &str) {
@@ -89,7 +89,7 @@ fn a_crashed_application_is_down_until_it_is_removed() {
     let agents = one_voter(&[("shop", ALL)]);
     let pod = agents.agent("shop", "pod");
     let script = r#"curl -so /dev/null -X POST --unix-socket "$0" \
-        "http://q/v1/lead/billing?for=1h&pid=$$"; exec sleep 600"#;
+        "http://q/v1/lead/billing?for=1h&id=$$&pid=$$"; exec sleep 600"#;
     let worker = Process::spawn(Command::new("sh").args(["-c", script]).arg(&pod.socket));
     wait_until("it leads", || (stored(&agents)["count"] == 1).then_some(()));
     assert_eq!(alerts(&agents), "");

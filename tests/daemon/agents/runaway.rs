@@ -90,7 +90,7 @@ fn a_leader_and_its_followers_do_not_wait_for_the_scans_of_standbys() {
     let site = one_voter(&[("shop", ALL)]);
     fill(&site, "job/", 100);
     let [leader, standby] = ["one", "two"].map(|name| site.agent("shop", name));
-    post(&leader.socket, "/v1/lead/e?for=1h", "").expect(200);
+    post(&leader.socket, "/v1/lead/e?for=1h&id=leader", "").expect(200);
     for id in 0..65 {
         post(&standby.socket, &format!("/v1/lead/e?for=1h&id={id}"), "").expect(409);
     }
@@ -171,7 +171,7 @@ fn long_a_runaway_team_costs_another_neither_its_leader_nor_a_request() {
         (COUNT, ""),
         ("GET /v1/kv?prefix=job/&limit=10000", ""),
         ("GET /v1/kv?prefix=job/1-&wait_after=0", ""),
-        ("POST /v1/lead/billing?for=5s", ""),
+        ("POST /v1/lead/billing?for=5s&id=a", ""),
         ("DELETE /v1/locks/order?token=1", ""),
         ("PUT /v1/kv/a", &*"x".repeat(4_096)),
         ("POST /v1/leases", r#"{"ttl":"1h"}"#),

@@ -43,10 +43,10 @@ fn every_member_shows_the_holders_of_a_killed_agent_until_their_leases_end() {
     let (mut app, idle) = (start("app", one), start("idle", other));
 
     // An agent whose leader is in a long step sends nothing either.
-    post(&idle.socket, "/v1/lead/quiet?for=1h", "").expect(200);
+    post(&idle.socket, "/v1/lead/quiet?for=1h&id=a", "").expect(200);
     let began_ms = now_ms();
     for shard in 0..17 {
-        post(&app.socket, &format!("/v1/lead/shard{shard}?for=1h&ttl=2h"), "").expect(200);
+        post(&app.socket, &format!("/v1/lead/shard{shard}?for=1h&id=a&ttl=2h"), "").expect(200);
     }
     post(&app.socket, "/v1/locks/import?for=1h", "").expect(200);
     app.kill();
@@ -90,7 +90,7 @@ fn every_member_shows_the_holders_of_a_killed_agent_until_their_leases_end() {
 fn a_stopped_agent_is_unreachable_until_it_continues() {
     let agents = one_voter(&[("shop", ALL)]);
     let (member, app) = (&agents.cluster.nodes[0], agents.agent("shop", "app"));
-    post(&app.socket, "/v1/lead/billing?for=1h", "").expect(200);
+    post(&app.socket, "/v1/lead/billing?for=1h&id=a", "").expect(200);
     let pid = app.process.as_ref().unwrap().0.id();
 
     signal(pid, Signal::STOP);
@@ -114,7 +114,7 @@ fn a_dead_member_neither_runs_a_service_nor_stands_by_but_its_agent_moves_on() {
     });
     let dead = name[1..].parse::<usize>().unwrap() - 1;
     let [alive, _] = agents.cluster.others(dead);
-    post(&app.socket, "/v1/lead/moved?for=1h", "").expect(200);
+    post(&app.socket, "/v1/lead/moved?for=1h&id=a", "").expect(200);
 
     let cluster: &mut Cluster = &mut agents.cluster;
     post(cluster.socket(dead), "/v1/lead/held?for=1h&id=a", "").expect(200);
@@ -154,7 +154,7 @@ fn a_takeover_is_shown_while_it_waits() {
     let agents = one_voter(&[("shop", ALL)]);
     let (member, app) = (&agents.cluster.nodes[0], agents.agent("shop", "app"));
     for (name, socket, host) in [("a", &member.socket, "n1"), ("b", &app.socket, "app@shop")] {
-        let step = post(socket, &format!("/v1/lead/{name}?for=1h"), "").expect(200).json();
+        let step = post(socket, &format!("/v1/lead/{name}?for=1h&id=a"), "").expect(200).json();
         let list = || expect_ctl(socket, 0, &format!("elect {name} --list"));
         assert!(!list().contains("taken over"));
 

@@ -30,7 +30,7 @@ fn the_metrics_port_checks_only_listed_elections() {
     cluster.nodes[0].until_ready();
     let node = &cluster.nodes[0];
     for name in ["app/db", "app/db2"] {
-        post(&node.socket, &format!("/v1/lead/{name}?for=1h&value=secret"), "").expect(200);
+        post(&node.socket, &format!("/v1/lead/{name}?for=1h&id=a&value=secret"), "").expect(200);
     }
 
     // Several load balancers need more connections than Prometheus does.
@@ -126,7 +126,7 @@ impl Haproxy {
     /// Requests steps on a node until it leads and HAProxy sends requests to no other host.
     fn lead_until_routed(&self, cluster: &Cluster, node: usize) {
         wait_until(&format!("HAProxy uses only node {node}"), || {
-            let step = post(cluster.socket(node), "/v1/lead/billing?for=2s", "");
+            let step = post(cluster.socket(node), "/v1/lead/billing?for=2s&id=a", "");
             let response = try_ask(&self.socket, "GET /", &[], b"").ok()?;
             let is_only_server = response.header("servers-up") == Some("1");
             (step.status == 200 && is_only_server && response.text() == node.to_string())

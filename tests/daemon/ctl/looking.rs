@@ -92,10 +92,6 @@ fn lists_name_the_process_of_a_step_or_a_timed_lock() {
             }
         }
     }
-
-    // A leader with a process in the list may still be a candidate by its `id`.
-    let refusal = post(socket, "/v1/lead/caller?for=1h", "").expect(409).text();
-    assert!(!refusal.contains("each process is a candidate"), "{refusal}");
 }
 
 #[test]

@@ -231,7 +231,7 @@ fn top_says_who_holds_a_lock_and_since_when_at_80_columns() {
 /// Publishes a secret as the value of a key and as the value of an election's leader.
 fn write_secrets(cluster: &Cluster, secret: &str) {
     let secret_in_query = percent_encode(secret.as_bytes(), NON_ALPHANUMERIC);
-    let target = format!("/v1/lead/billing?for=1h&value=leader-{secret_in_query}");
+    let target = format!("/v1/lead/billing?for=1h&id=a&value=leader-{secret_in_query}");
     post(cluster.socket(0), &target, "").expect(200);
     cluster.nodes[0].put("app/password", &format!("key-{secret}")).expect(201);
 }

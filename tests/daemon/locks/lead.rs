@@ -17,8 +17,14 @@ use crate::support::sidecar::differs;
 
 const PATH: &str = "/v1/lead/billing";
 
+/// The candidate is `main`, unless the query names another one.
+fn send(cluster: &Cluster, host: usize, method: &str, query: &str) -> Answer {
+    let id = if query.contains("id=") { "" } else { "&id=main" };
+    ask(cluster.socket(host), &format!("{method} {PATH}?{query}{id}"), &[], b"")
+}
+
 fn lead(cluster: &Cluster, host: usize, query: &str) -> Answer {
-    ask(cluster.socket(host), &format!("POST {PATH}?{query}"), &[], b"")
+    send(cluster, host, "POST", query)
 }
 
 #[track_caller]
@@ -27,7 +33,7 @@ fn token(cluster: &Cluster, host: usize, query: &str) -> u64 {
 }
 
 fn leave(cluster: &Cluster, host: usize, query: &str) -> Value {
-    ask(cluster.socket(host), &format!("DELETE {PATH}?{query}"), &[], b"").expect(200).json()
+    send(cluster, host, "DELETE", query).expect(200).json()
 }
 
 fn election(cluster: &Cluster, host: usize) -> Value {
@@ -70,7 +76,7 @@ impl Application {
             let pause = Duration::from_millis(100);
             while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
                 let end = Instant::now() + Duration::from_secs(1);
-                let response = try_ask(&socket, &format!("POST {PATH}?for=1s"), &[], b"");
+                let response = try_ask(&socket, &format!("POST {PATH}?for=1s&id=main"), &[], b"");
                 if let Some(token) = response.ok().and_then(|it| it.json()["token"].as_u64()) {
                     steps.push(Step { token, start: Instant::now(), end });
                 }
@@ -107,7 +113,7 @@ fn one_request_joins_leads_and_publishes() {
     assert_eq!(leases["leases"][0]["ttl_ms"], 4_323_000);
     assert_eq!(leases["leases"][0]["valid_for_ms"], Value::Null);
 
-    // An `id` is another candidate than its process, and so is the process on another host.
+    // Another `id` is another candidate, and so is the same `id` on another host.
     assert_eq!(token(&cluster, 0, "for=5s&value=b"), first);
     for (host, query) in [(0, "for=1m&id=other"), (1, "for=1m&wait=10ms")] {
         let refusal = lead(&cluster, host, query).expect(409).json();
@@ -134,24 +140,29 @@ fn an_invalid_request_names_its_error_and_joins_nothing() {
     let long_id = format!("?for=1s&id={}", "x".repeat(257));
     for (rest, body, named) in [
         ("", "", "?for=5s"),
-        ("?for=0s", "", "\"for\""),
-        ("?for=13h", "", "12h"),
-        ("?for=soon", "", "\"for\""),
-        ("?for=1s&wait=x", "", "\"wait\""),
-        ("?ttl=5s", "", "?for=5s"),
-        ("?for=1s&ttl=1999ms", "", "from 2000ms"),
-        ("?for=2501ms&ttl=3s", "", "from 3002ms"),
-        ("?for=1s&ttl=25h", "", "24h"),
-        ("?for=1s&ttl=", "", "\"ttl\""),
+        ("?for=1s", "", "\"id\" is missing"),
+        ("?id=a", "", "?for=5s"),
+        ("?id=a&for=1s&pid=self", "", "curl"),
+        ("?id=a&for=0s", "", "\"for\""),
+        ("?id=a&for=13h", "", "12h"),
+        ("?id=a&for=soon", "", "\"for\""),
+        ("?id=a&for=1s&wait=x", "", "\"wait\""),
+        ("?id=a&ttl=5s", "", "?for=5s"),
+        ("?id=a&for=1s&ttl=1999ms", "", "from 2000ms"),
+        ("?id=a&for=2501ms&ttl=3s", "", "from 3002ms"),
+        ("?id=a&for=1s&ttl=25h", "", "24h"),
+        ("?id=a&for=1s&ttl=", "", "\"ttl\""),
         ("?for=1s&id=", "", "\"id\""),
         (&long_id, "", "256"),
-        ("%ff?for=1s", "", "UTF-8"),
-        ("?for=1s", r#"{"id":"a"}"#, "query"),
+        ("%ff?for=1s&id=a", "", "UTF-8"),
+        ("?for=1s&id=a", r#"{"id":"b"}"#, "query"),
     ] {
         let problem = http::post(cluster.socket(0), &format!("{PATH}{rest}"), body);
         let problem = problem.expect(400).json();
         assert!(problem["detail"].as_str().unwrap().contains(named), "{rest}: {problem}");
     }
+    let problem = ask(cluster.socket(0), &format!("DELETE {PATH}"), &[], b"").expect(400).json();
+    assert!(problem["detail"].as_str().unwrap().contains("\"id\" is missing"), "{problem}");
     assert!(cluster.nodes[0].get(&format!("{PATH}?for=5s")).expect(400).text().contains("POST"));
     assert_eq!(election(&cluster, 0)["leader"], Value::Null);
 }
@@ -161,7 +172,7 @@ fn an_invalid_request_names_its_error_and_joins_nothing() {
 fn a_wait_keeps_its_entry_and_ends_when_a_silent_leader_is_replaced() {
     let cluster = Cluster::start();
     token(&cluster, 0, "for=8s");
-    let request = http::request(&format!("POST {PATH}?for=6s&wait=1h"), &[], b"");
+    let request = http::request(&format!("POST {PATH}?for=6s&wait=1h&id=main"), &[], b"");
     let waiting = http::send(cluster.socket(1), &request).unwrap();
     let entry = wait_until("it waits", || election(&cluster, 2)["candidates"][0]["token"].as_u64());
 
@@ -263,7 +274,8 @@ fn a_renewal_that_waits_for_a_quorum_does_not_undo_a_delete() {
 
     network.isolate(host);
     let open = ["POST", "DELETE"].map(|method| {
-        let request = http::request(&format!("{method} {PATH}?for=1h&timeout=30s"), &[], b"");
+        let line = format!("{method} {PATH}?for=1h&timeout=30s&id=main");
+        let request = http::request(&line, &[], b"");
         let connection = http::send(cluster.socket(host), &request).unwrap();
         // The request has arrived by the time that a later one has failed.
         assert!(cluster.nodes[host].get("/v1/kv/a?timeout=200ms").status >= 503);

@@ -17,6 +17,7 @@ pub mod rust_client;
 pub mod service_reports;
 pub mod services;
 mod shared_id;
+mod shared_key;
 mod slips;
 mod takeover;
 mod timed;

@@ -166,6 +166,7 @@ fn slots_and_modes_work_and_invalid_requests_name_their_error() {
         ("?for=1s&slots=2", "", "body"),
         ("?for=1s", r#"{"wait": "1s"}"#, "query"),
         ("?wait=1s", "", "for=5s"),
+        ("?for=1s&pid=self", "", "curl"),
     ] {
         let problem = request(query, body).expect(400).text();
         assert!(problem.contains(named), "{query}: {problem}");
@@ -202,6 +203,17 @@ async fn the_rust_client_reports_an_overrun() {
 
     assert!(matches!(first.release().await, Err(quorumd::client::Error::Overrun)));
     second.release().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_rust_client_reports_a_takeover_as_an_overrun() {
+    let cluster = single_node();
+    let client = Client::new(cluster.socket(0));
+    let hour = Duration::from_secs(3_600);
+    let lock = client.lock_for("order", hour, &TimedLockOptions::default()).await.unwrap();
+
+    release(&cluster.nodes[0], lock.token());
+    assert!(matches!(lock.release().await, Err(quorumd::client::Error::Overrun)));
 }
 
 #[test]

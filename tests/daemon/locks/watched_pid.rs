@@ -9,7 +9,12 @@ use crate::support::harness::{Cluster, Node, Options, Process, has, wait_until};
 use crate::support::http::post;
 
 const LOCK: &str = "/v1/locks/x?for=1h";
-const STEP: &str = "/v1/lead/x?for=1h";
+const STEP: &str = "/v1/lead/x?for=1h&id=first";
+
+/// Returns the same request for another candidate.
+fn of_rival(target: &str) -> String {
+    target.replace("id=first", "id=rival")
+}
 
 /// Starts a process that lives on after its child has sent a request. `$$` is its id.
 pub(super) fn caller(node: &Node, target: &str) -> (Process, Value) {
@@ -23,6 +28,7 @@ pub(super) fn caller(node: &Node, target: &str) -> (Process, Value) {
 
 #[track_caller]
 fn until_granted(node: &Node, target: &str) {
+    let target = of_rival(target);
     wait_until("the next caller is granted", || {
         (post(&node.socket, &format!("{target}&wait=1s"), "").status == 200).then_some(())
     });
@@ -78,13 +84,13 @@ fn in_any_doubt_a_grant_lasts_its_time() {
     assert_eq!(caller(node, &extension).1["watches_pid"], true);
 
     // So does a child with the id of this process.
-    post(&node.socket, &format!("{STEP}&id=a&pid={}", std::process::id()), "").expect(200);
-    assert_eq!(caller(node, &format!("{STEP}&id=a&pid=$$")).1["watches_pid"], true);
+    post(&node.socket, &format!("{STEP}&pid={}", std::process::id()), "").expect(200);
+    assert_eq!(caller(node, &format!("{STEP}&pid=$$")).1["watches_pid"], true);
 
     drop(stranger);
     until_exits_are_handled(node);
     for target in held {
-        assert_eq!(post(&node.socket, &target, "").status, 409, "{target}");
+        assert_eq!(post(&node.socket, &of_rival(&target), "").status, 409, "{target}");
     }
     post(&node.socket, &format!("{LOCK}&pid=me"), "").expect(400);
 }

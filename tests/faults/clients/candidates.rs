@@ -15,11 +15,12 @@ use crate::machine::programs::{SLOW_ELECTION, STEP_ELECTIONS};
 /// than two such gaps, and for less than a round of all hosts.
 const SLOW_GAP: Time = 1_500 * MILLISECOND;
 
-/// Campaigns as a process, which stays the same candidate.
+/// Campaigns with one `id` for as long as its process runs.
 pub fn as_process(mut client: Client) {
+    let id = format!("&id={}", client.rng.next_u64());
     loop {
         // A `DELETE` whose response is lost could end a later step, so this one only falls silent.
-        client.lead_for_a_while(STEP_ELECTIONS[0], "");
+        client.lead_for_a_while(STEP_ELECTIONS[0], &id);
         client.pause(16_000);
     }
 }
@@ -67,11 +68,12 @@ pub fn erratically(mut client: Client) {
 /// silent waiters ahead. At random times, one would soon find the queue empty, and lead by luck.
 pub fn slowly(mut client: Client) {
     let host: Time = variable("FAULTS_HOST").trim_start_matches('h').parse().unwrap();
+    let id = format!("&id={}", client.rng.next_u64());
     loop {
         let until_turn = (host * SLOW_GAP - now()).rem_euclid(HOSTS as Time * SLOW_GAP);
         sleep(Duration::from_micros(until_turn.cast_unsigned()));
         let millis = client.rng.between(300, 900);
-        client.request_step(SLOW_ELECTION, "", millis, "");
+        client.request_step(SLOW_ELECTION, &id, millis, "");
 
         // A sleep that has ended early by the history's clock must not give a second turn.
         client.pause(2_000);

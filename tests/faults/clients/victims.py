@@ -47,8 +47,8 @@ def use(name: str) -> Iterator[bool]:
 
 def main() -> None:
     count, seconds, seed = map(int, sys.argv[1:])
-    for kind in "locks", "lead":
-        while send(f"POST /v1/{kind}/survivor-{HOST}?for=1h&pid={os.getpid()}").status != 200:
+    for target in f"locks/survivor-{HOST}?", f"lead/survivor-{HOST}?id={os.getpid()}&":
+        while send(f"POST /v1/{target}for=1h&pid={os.getpid()}").status != 200:
             time.sleep(0.2)
     print(flush=True)
     input()

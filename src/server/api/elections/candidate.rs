@@ -27,7 +27,7 @@ pub(super) struct NamedCandidate {
     pub(super) queue: QueueName,
     /// The election as the list of services has it.
     pub(super) service: ServiceId,
-    /// The parameter `id`. Without it, the candidate is the calling process.
+    /// The parameter `id`, for lists. An agent's own releases lack it.
     pub(super) id: Option<String>,
     /// What the lease stores, to be found again by a restarted daemon.
     pub(super) identity: String,

@@ -29,8 +29,7 @@ impl<'a> Local<'a> {
         campaign.list_host(campaign.timeout).await?;
         match decision {
             Decision::Granted(token) => {
-                if let (Some(_), Some(process)) = (&campaign.candidate.id, &campaign.caller.process)
-                {
+                if let Some(process) = &campaign.caller.process {
                     campaign.context.services.host.shared_ids().granted(token, process);
                 }
                 Ok(campaign.grant(token))

@@ -34,19 +34,12 @@ impl Campaign<'_> {
             );
         }
 
-        let node = &self.context.node;
-        let Some(Place { node: Some(host), uid, pid, info, .. }) =
-            leader(node, &self.candidate.queue)
+        let Some(Place { node: Some(host), .. }) =
+            leader(&self.context.node, &self.candidate.queue)
         else {
             return ApiError::step_refused("it is not this candidate's turn");
         };
-        let mut detail = format!("another candidate is first in the queue, on {host}");
-        let are_processes =
-            self.candidate.id.is_none() && pid.is_some() && !info.starts_with("id=");
-        if are_processes && host == node.status().name && uid == Some(self.caller.uid) {
-            detail += "; each process is a candidate, so a script that runs curl needs \"id\"";
-        }
-        ApiError::step_refused(detail)
+        ApiError::step_refused(format!("another candidate is first in the queue, on {host}"))
     }
 }
 

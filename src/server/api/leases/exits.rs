@@ -12,7 +12,7 @@ use quorumd_engine::state::{Bind, Operation};
 
 use crate::api::context::Context;
 use crate::api::rights::permit::Requester;
-use crate::host::{RequiredRight, Subject};
+use crate::host::{Process, RequiredRight, Subject};
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
@@ -54,6 +54,10 @@ impl PidRequest {
 
     pub(super) fn is_given(&self) -> bool {
         self.fields.watches_pid.is_some()
+    }
+
+    pub(super) fn process(&self) -> Option<&Process> {
+        self.process.process()
     }
 
     /// Returns the process that lists show in place of the caller.

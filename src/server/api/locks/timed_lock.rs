@@ -28,6 +28,7 @@ use crate::sidecar::http::body;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::key_scope::KeyScope;
 use crate::sidecar::protocol::LEEWAY_HEADER;
 
 pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
@@ -51,6 +52,8 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     // Only an agent asks for that header, which is not meant for its caller.
     let wants_leeway = request.parts.headers.contains_key(LEEWAY_HEADER);
     let pid = context.workers.named_by(&request.caller, &params)?;
+    let scope = KeyScope::of_pid(pid.process(), &request.caller, &params);
+    let idempotency = idempotency.map(|key| scope.narrow(key));
     let listed_pid = listed_pid(context, &request, &pid);
 
     let account = request.account();

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use quorumd_base::{LeaseId, Span, limits};
 use quorumd_client::messages::Bind as BindView;
 use quorumd_engine::replica::RequestEnd;
-use quorumd_engine::state::{Bind, NewLease};
+use quorumd_engine::state::{Bind, IdempotencyKey, NewLease};
 
 use crate::api::context::Context;
 use crate::api::tables::bound::ReleaseGuard;
 use crate::host::{Caller, Process, ProcessIdentity, TargetError};
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::request::ApiRequest;
+use crate::sidecar::key_scope::KeyScope;
 use crate::sidecar::protocol::{PID_HEADER, read_header};
 use crate::sidecar::workers::NamedPid;
 
@@ -98,6 +99,17 @@ pub fn new_lease(
     let identity = process.map(Process::identity).filter(|identity| identity.is_comparable());
     let process = identity.map(ProcessIdentity::to_string);
     Ok(NewLease { ttl, bind, pid, uid: caller.uid, info, process })
+}
+
+/// Returns the idempotency key under which a new, bound lease is granted.
+///
+/// `process` is the result of [`target`]. Without one, the lease ends with its connection, so a
+/// request on another connection is no retry, and would be a second holder.
+pub fn key_of_bound_lease(
+    key: Option<IdempotencyKey>,
+    process: Option<&Process>,
+) -> Option<IdempotencyKey> {
+    Some(KeyScope::Process(process?).narrow(key?))
 }
 
 /// Returns the process that lists show for a request. Nothing else may rely on it, because an agent

@@ -30,7 +30,7 @@ use quorumd_engine::state::{
 use tokio::time::Instant;
 
 use super::changes::Changes;
-use super::new_lease::{bind, follow_process, new_lease, target};
+use super::new_lease::{bind, follow_process, key_of_bound_lease, new_lease, target};
 use super::validity::valid_for;
 use crate::api::context::Context;
 use crate::api::context::views::named_holders;
@@ -219,15 +219,20 @@ async fn enter(
     request: QueueRequest,
     permit: AccessPermit,
 ) -> Result<(Waiting, ReleaseGuard, Revision), ApiError> {
-    let requester = Requester {
-        subject: &head.subject,
-        idempotency: head.idempotency.as_ref(),
-        timeout: head.timeout,
-    };
     check_not_split(context).await?;
     let named = request.lease.map(|lease| LeaseId(lease.0));
     let started = Instant::now();
     let (holder, process) = holder(context, &head, &request)?;
+
+    // A barrier has no holder, and must not count a participant again for its retry.
+    let key = match holder {
+        Holder::New(_) if request.queue.kind != QueueKind::Barrier => {
+            key_of_bound_lease(head.idempotency, process.as_deref())
+        }
+        Holder::New(_) | Holder::Existing(_) => head.idempotency,
+    };
+    let requester =
+        Requester { subject: &head.subject, idempotency: key.as_ref(), timeout: head.timeout };
     context.check_attachable(&requester, named).await?;
 
     // A confirmation renews the lease, so it comes after all checks of the request.

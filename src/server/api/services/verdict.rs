@@ -362,7 +362,7 @@ fn turns_are_missed(view: &ServiceView, entry: &Entry, now_ms: u64) -> Option<St
         .all(|past| past.end == EndReason::Expired && age_ms(past.until_ms, now_ms) < 60_000);
 
     let text = "its candidates stop calling before their turn: each copy of the application must \
-                keep its process or its `id`, and choose a `for` that lasts until its next request";
+                keep its `id`, and choose a `for` that lasts until its next request";
     (is_starting && have_expired).then(|| text.to_owned())
 }
 

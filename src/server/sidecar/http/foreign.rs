@@ -20,7 +20,7 @@ const PATHS: &[(&[&str], &str)] = &[
         "GET /v1/kv?prefix=PREFIX&wait_after=REVISION, or GET /v1/watch?prefix=PREFIX",
     ),
     (&["/v1/lock"], "POST /v1/locks/NAME?for=5s"),
-    (&["/v1/lead", "/v1/elect"], "POST /v1/lead/NAME?for=5s"),
+    (&["/v1/lead", "/v1/elect"], "POST /v1/lead/NAME?for=5s&id=RANDOM"),
     (&["/v3/lock/"], "POST or DELETE /v1/locks/NAME"),
     (&["/v3/election/"], "GET, POST, PUT or DELETE /v1/elections/NAME"),
     (&["/v3/cluster/", "/v2/members", "/v1/operator/raft/"], "GET or PUT /v1/members"),

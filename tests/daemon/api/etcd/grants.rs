@@ -19,7 +19,7 @@ fn the_lease_of_a_grant_takes_no_key_or_lock() {
     let directory = test_directory();
     let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
     let (socket, mut etcd) = (dev.socket(0), Server::new(dev.etcd(0)));
-    post(&socket, "/v1/lead/e?for=1h", "").expect(200);
+    post(&socket, "/v1/lead/e?for=1h&id=a", "").expect(200);
     post(&socket, "/v1/locks/t?for=1h", "").expect(200);
     let step = get(&socket, "/v1/elections/e").json()["leader"].take();
     let timed = get(&socket, "/v1/locks/t").json()["holders"][0].take();
@@ -42,7 +42,7 @@ fn the_lease_of_a_grant_takes_no_key_or_lock() {
 
     // The keepalive of a step renews nothing, and gets its response when the lease has expired. The
     // gateway leaves out a TTL of zero.
-    post(&socket, "/v1/lead/short?for=1s&ttl=2s", "").expect(200);
+    post(&socket, "/v1/lead/short?for=1s&id=a&ttl=2s", "").expect(200);
     let leases = get(&socket, "/v1/kv?prefix=_elections/short/").json();
     for entry in leases["keys"].as_array().unwrap() {
         let renewal = etcd.ok("lease/keepalive", json!({"ID": lease_of(entry)}));

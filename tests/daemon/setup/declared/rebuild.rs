@@ -70,7 +70,7 @@ fn expect_wait(node: &Node) {
         ("POST /v1/leases", r#"{"ttl": "10s"}"#),
         ("POST /v1/locks/l", "{}"),
         ("POST /v1/locks/l?for=1s", ""),
-        ("POST /v1/lead/e?for=1s", ""),
+        ("POST /v1/lead/e?for=1s&id=a", ""),
         ("POST /v1/elections/e", "{}"),
         ("GET /v1/elections/e", ""),
         ("GET /v1/barriers/b", ""),
