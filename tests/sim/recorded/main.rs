@@ -1,17 +1,20 @@
 //! Replays recorded logs of each released format. An entry must have the same effect forever,
 //! because members of different versions replay it, and then compare their states.
 //!
-//! The state machine of release 0.7.0 computed the checkpoints. Never change a log: no program can
-//! write it again. The name of a file says in which format the log begins, and how it was made:
+//! The state machine of a release computed the checkpoints: 0.8.0 for the logs that reach format 9,
+//! and 0.7.0 for the others. Never change a log: no program can write it again. The name of a file
+//! says in which format the log begins, and how it was made:
 //!
 //! - `format_N_LEAN_SEED_LIFE` has the committed entries of a run of the simulator, whose nodes
-//!   could read only format N. Some runs end with an upgrade to format 8.
+//!   could read only format N. Some runs end with an upgrade to format 8 or 9.
 //! - `format_N_script` has commands that the simulator never or rarely sends, such as a restore
 //!   over the records of jobs. `format_4_holders` overflows the history of lock holders.
+//! - `format_N_random_SEED` has random commands for the existing queue entries and leases, with
+//!   many rises, jumps and takeovers. In format 8, it shares leases before it raises the format.
 //!
-//! The logs were chosen from 264 runs, so that they have each operation in each format in which a
-//! run had it, and so that a checkpoint changes if a `Feature` check that affects an entry gives
-//! the wrong result.
+//! The logs were chosen from many runs, so that they have each operation in each format in which a
+//! run had it. Up to format 8, a checkpoint changes if a `Feature` check that affects an entry
+//! gives the wrong result. In format 9, each operation has each kind of outcome that a run had.
 //!
 //! A log is a gzip file of records, each of which follows its length in four big-endian bytes. The
 //! first record is the genesis. Then follow pairs of a batch of committed entries and the
@@ -34,7 +37,7 @@ use quorumd_engine::wire::{
 };
 
 /// The newest format that a release writes.
-const RELEASED_FORMAT: u32 = 8;
+const RELEASED_FORMAT: u32 = 9;
 
 #[test]
 fn recorded_logs_replay_to_the_same_states_and_outcomes() {
