@@ -28,11 +28,13 @@ impl Upgrade {
     /// Draws whether a run has an upgrade. Draws from a copy, so that other runs do not change.
     pub fn draw(rng: &Rng) -> Self {
         let mut rng = rng.clone();
-        if rng.below(5) != 3 {
-            return Self::DONE;
-        }
+        // The oldest format has a share of its own, because only in that one can leases be shared.
+        let from = match rng.below(5) {
+            3 => FORMAT_MIN,
+            1 => FORMAT - 1,
+            _ => return Self::DONE,
+        };
         let begins = Some(rng.below(5_000_000));
-        let from = rng.between(FORMAT_MIN.into(), u64::from(FORMAT) - 1) as u32;
         let old_data = rng.chance(1, 2).then(|| rng.between(1, u64::from(FORMAT_MIN) - 1) as u32);
         Self { begins, from, old_data }
     }
