@@ -1,5 +1,7 @@
 //! `quorumctl pause` and `quorumctl resume`: a service that runs on no host for a while.
 
+mod known;
+
 use std::ffi::{OsStr, OsString};
 use std::time::{Duration, SystemTime};
 
@@ -11,11 +13,12 @@ use quorumd_supervisor::Queue;
 use quorumd_supervisor::candidate::pause::pause_key;
 use quorumd_supervisor::candidate::queue::entry_line;
 use quorumd_supervisor::candidate::queue_watch::Interest;
-use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::{escaped, print_note};
 use tokio::time::timeout;
 
+use self::known::KnownWork;
 use super::services::{manage, outstanding_step};
 use crate::session::{Session, duration};
 
@@ -24,12 +27,18 @@ const QUIET_FOR: Duration = Duration::from_millis(500);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
+Services, jobs, commands under `elect` or `lock --restart`, and the candidates of /v1/lead obey a
+pause. Any other name is refused, such as that of a plain or timed lock.
+
 Examples:
   quorumctl pause nginx --reason upgrade
   quorumctl pause job/report")]
 pub(crate) struct Pause {
-    /// Name of the service, job, election or lock
+    /// Name of the service, job or election
     name: OsString,
+    /// Pause a name that nothing obeys yet, such as that of a service before its first deployment
+    #[arg(long)]
+    allow_unknown: bool,
     /// Reason for the pause, shown to other operators
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -41,14 +50,15 @@ pub(crate) struct Pause {
 #[derive(Args, Debug)]
 #[command(after_help = "Examples:\n  quorumctl resume nginx")]
 pub(crate) struct Resume {
-    /// Name of the paused service, job, election or lock
+    /// Name of the paused service, job or election
     name: OsString,
 }
 
 impl Pause {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let client = &session.client;
-        let name = plain_name(client, &self.name).await;
+        let known = KnownWork::read(client).await?;
+        let name = plain_name(client, &known, &self.name).await?;
 
         // The pause would stop nothing, and yet promise that the service runs on no host.
         if let Some(obstacle) = maintenance_obstacle(client, &name).await? {
@@ -56,8 +66,12 @@ impl Pause {
         }
 
         let job = Bytes::from([JOB_KEY_PREFIX.as_bytes(), &name].concat());
-        // The name may be too long for a job, or the access rules may hide the jobs.
+        // A backup has the keys of jobs, but no reports. The name may be too long for a job.
         let is_job = matches!(client.get(&job).await, Ok(Some(_)));
+        if !is_job && !known.obeys(&name) && !self.allow_unknown {
+            return Err(refusal(client, &known, &name).await);
+        }
+
         let mut queues = vec![Queue::Election(name.clone()), Queue::Lock(name.clone())];
         let service = Queue::Election([b"service/", &name[..]].concat().into());
         queues.extend(service.places(client).await.is_ok().then_some(service));
@@ -69,11 +83,6 @@ impl Pause {
             }
             first => first?.is_some(),
         };
-        if !was_held && let Some(service) = service_of_address(client, &name).await {
-            let message =
-                format!("this would not stop the service: run `quorumctl pause {service}`");
-            return Err(Failure::new(USAGE, message));
-        }
         if let Ok(lock) = client.lock_view(&name).await
             && lock.holders.iter().any(|holder| holder.timed.is_some())
         {
@@ -90,9 +99,6 @@ impl Pause {
         let response = client.put(pause_key(&name), note).await?;
         let election = name.clone();
         let name = escaped(&name);
-        if !was_held && !is_job {
-            print_note(&format!("nobody held \"{name}\": `quorumctl services` shows the names"));
-        }
         if self.wait.is_zero() || !(was_held || is_job) {
             session.output.print(&response, format!("\"{name}\" is paused"))?;
             return Ok(SUCCESS);
@@ -162,36 +168,43 @@ async fn step_of(client: &Client, election: &[u8]) -> Option<String> {
     all.iter().filter(|view| view.name.as_bytes() == election).find_map(outstanding_step)
 }
 
-/// Returns `NAME` for a `job/NAME`, `service/NAME` or `election/NAME` that exists, and any other
-/// name as it is: an election may be called so.
-async fn plain_name(client: &Client, typed: &OsStr) -> Bytes {
-    let id = typed.to_str().and_then(ServiceId::parse);
-    if let Some(id) = id.filter(|id| {
-        matches!(id.kind, ServiceKind::Job | ServiceKind::Service | ServiceKind::Election)
-    }) && let Ok(all) = client.services(&ReadOptions::default()).await
-        && (all.services.iter().any(|view| view.id() == id) || is_of_agents(client, &id).await)
-        && !matches!(client.get(pause_key(typed.as_encoded_bytes())).await, Ok(Some(_)))
-    {
-        return id.name.into();
+/// Returns the name of the pause that the operator means.
+async fn plain_name(client: &Client, known: &KnownWork, typed: &OsStr) -> Result<Bytes, Failure> {
+    let typed = typed.as_encoded_bytes();
+    Ok(match known.without_kind(typed) {
+        Some(name) if !is_paused(client, typed).await? => name.into(),
+        _ => Bytes::copy_from_slice(typed),
+    })
+}
+
+async fn is_paused(client: &Client, name: &[u8]) -> Result<bool, Failure> {
+    Ok(client.get(pause_key(name)).await.map_err(Failure::of_read)?.is_some())
+}
+
+/// Returns the error for a name that nothing obeys. An earlier pause of that name proves nothing,
+/// because it may have had the same typo.
+async fn refusal(client: &Client, known: &KnownWork, name: &[u8]) -> Failure {
+    let mut message = format!("nothing obeys a pause of \"{}\"", escaped(name));
+    let queues = [Queue::Election, Queue::Lock].map(|queue| queue(Bytes::copy_from_slice(name)));
+    if let Ok(Some(First::Holder(place))) = first_entry(client, &queues).await {
+        message += &format!(": stop its holder instead, which is {}", entry_line(&place));
     }
-    typed.as_encoded_bytes().to_vec().into()
+    if let Some(id) = known.nearest(name) {
+        let nearest = escaped(id.name.as_bytes());
+        message += &format!("; the nearest name is that of the {} \"{nearest}\"", id.kind);
+    }
+    message += "; to pause work before its first deployment, pass --allow-unknown";
+    Failure::new(NOT_FOUND, message)
 }
 
-/// Returns true for an election that may be missing from the list of services because agents report
-/// nothing. While it is paused, only its pause shows that it exists.
-async fn is_of_agents(client: &Client, id: &ServiceId) -> bool {
-    id.kind == ServiceKind::Election
-        && !client.election(&id.to_string()).await.is_ok_and(|it| it.leader.is_some())
-        && matches!(client.get(pause_key(id.name.as_bytes())).await, Ok(Some(_)))
-}
-
-/// Returns NAME for `address/NAME` if that is a service, whose virtual IP has no name of its own.
-async fn service_of_address(client: &Client, name: &[u8]) -> Option<String> {
-    let typed = str::from_utf8(name).ok().and_then(ServiceId::parse);
-    let address = typed.filter(|id| id.kind == ServiceKind::Address)?;
-    let id = ServiceId { kind: ServiceKind::Service, name: address.name };
-    let all = client.services(&ReadOptions::default()).await.ok()?;
-    all.services.iter().any(|view| view.id() == id).then_some(id.name)
+/// Says which other pause still stops the work that obeyed `name`.
+async fn other_pause(client: &Client, known: &KnownWork, name: &[u8]) -> Option<String> {
+    for other in known.obeying(name).flat_map(ServiceId::pause_names) {
+        if is_paused(client, other.as_bytes()).await.ok()? {
+            return Some(format!("\"{}\" still is: resume that too", escaped(other.as_bytes())));
+        }
+    }
+    None
 }
 
 /// The first entry of a queue.
@@ -218,12 +231,15 @@ fn awaits_new_token(waiter: &Place) -> String {
 
 impl Resume {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let name = plain_name(&session.client, &self.name).await;
-        let response = match session.client.delete(pause_key(&name)).await {
+        let client = &session.client;
+        let known = KnownWork::read(client).await?;
+        let name = plain_name(client, &known, &self.name).await?;
+        let response = match client.delete(pause_key(&name)).await {
             Err(error) if error.code() == Some(Code::KeyNotFound) => None,
             response => Some(response?).filter(|response| response.deleted > 0),
         };
-        let obstacle = maintenance_obstacle(&session.client, &name).await.unwrap_or_default();
+        let obstacle = maintenance_obstacle(client, &name).await.unwrap_or_default();
+        let obstacle = obstacle.or(other_pause(client, &known, &name).await);
         let name = escaped(&name);
         let Some(response) = response else {
             let message =

@@ -113,7 +113,7 @@ fn a_pause_names_the_job_that_it_does_not_stop() {
     let service = Service::new("lock");
     let job = service.candidate("A", "");
     service.until("A", "A");
-    let paused = service.run(&["pause", NAME, "--wait", "100ms"]);
+    let paused = service.run(&["pause", NAME, "--allow-unknown", "--wait", "100ms"]);
     assert_eq!(paused.status.code(), Some(4));
     assert!(String::from_utf8_lossy(&paused.stderr).contains(&format!("pid {}", job.0.id())));
 }
