@@ -2,7 +2,7 @@
 //!
 //! Reports are sent in the background, and no work waits for them or depends on them. Only the
 //! newest one matters. It is repeated regularly, which costs no write unless it was lost or
-//! removed. From the response, a supervisor without work learns that it should yield.
+//! removed.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -20,8 +20,6 @@ use super::timing::WorkKind;
 use super::unit::systemctl;
 
 const REPEAT_EVERY: Duration = Duration::from_secs(10);
-/// How soon a supervisor without work learns that another host has some.
-const COMPARE_EVERY: Duration = Duration::from_secs(2);
 /// Pause before a report is sent again while the cluster does not respond.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long the last report may delay the exit of this process.
@@ -45,8 +43,6 @@ struct Shared {
     outdated_ttl: watch::Sender<Option<ServiceFailure>>,
     /// How long an election would delay a renewal, according to the last response.
     renewal_delay: watch::Sender<Option<Duration>>,
-    /// Why the file makes this host unfit.
-    file_verdict: watch::Sender<Option<String>>,
 }
 
 /// Sends the reports of a [`Listing`].
@@ -116,18 +112,6 @@ impl Listing {
         replace(&self.0.file, Some(file));
     }
 
-    /// Returns why the file makes this host unfit, now and after each further report. The host
-    /// counts as fit until the cluster responds.
-    pub(crate) async fn compare_file(
-        &self,
-        client: &Client,
-        id: &ServiceId,
-    ) -> watch::Receiver<Option<String>> {
-        self.set(CandidateState::Standby, "");
-        let _ = timeout(COMPARE_EVERY, self.send_once(client, id)).await;
-        self.0.file_verdict.subscribe()
-    }
-
     fn full_report(&self) -> Option<ServiceReport> {
         let mut report = self.0.report.borrow().clone()?;
         if let Some(impairment) = self.0.impairment.borrow().clone()
@@ -163,12 +147,6 @@ impl Listing {
 
         // This only affects the next report, so that a wavering measurement causes few writes.
         replace(&self.0.renewal_delay, response.renewal_delay_ms.map(Duration::from_millis));
-
-        // The verdict stays when the other hosts have left, which does not make this file right.
-        if let Some(others_have_work) = response.others_have_work {
-            let verdict = others_have_work.then(|| FileReport::LACKS_WORK.to_owned());
-            replace(&self.0.file_verdict, verdict);
-        }
         Ok(())
     }
 
@@ -241,7 +219,6 @@ async fn send(client: Client, id: ServiceId, listing: Listing, mut end: oneshot:
         let mut reports = listing.0.report.subscribe();
         let mut impairments = listing.0.impairment.subscribe();
         let mut files = listing.0.file.subscribe();
-        let lacks_work = files.borrow().as_ref().is_some_and(|file| !file.has_work);
 
         let report = || listing.send_once(&client, &id);
         let sent = if is_last { send_last(report).await } else { report().await };
@@ -258,7 +235,6 @@ async fn send(client: Client, id: ServiceId, listing: Listing, mut end: oneshot:
 
         let pause = match sent {
             Err(error) if error.is_transient() => RETRY_PAUSE,
-            Ok(()) if lacks_work => COMPARE_EVERY,
             _ => REPEAT_EVERY,
         };
         if is_last {

@@ -2,15 +2,14 @@
 //! has not applied. The daemons compare the reports (`api/services/agreement.rs`).
 //!
 //! A host whose file differs stays a candidate, because nobody can tell an outdated file from the
-//! first one of a rollout. Only a file without work is certain to be worse than the others.
+//! first one of a rollout.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use quorumd_client::ServiceFailure;
 use quorumd_client::messages::FileReport;
-use quorumd_client::{Client, ServiceFailure, ServiceId};
 use quorumd_support::os::millis_since_1970;
-use tokio::sync::watch;
 
 use super::file::{Followed, ServiceOptions, load};
 use crate::fence::Fence;
@@ -20,16 +19,10 @@ const REREAD_EVERY: Duration = Duration::from_secs(2);
 /// A checksum stands for the rest of a longer setting, so that every file fits into a report.
 const SETTING_BYTES_MAX: usize = 200;
 
-/// Adds the file to the reports of `listing`. If the file has no work, returns the reason why this
-/// host must leave the service to others, whenever there is one.
-pub(super) async fn report_file(
-    client: &Client,
-    id: &ServiceId,
-    options: &ServiceOptions,
-    listing: &Listing,
-) -> Option<watch::Receiver<Option<String>>> {
+/// Adds the file to the reports of `listing`.
+pub(super) fn report_file(options: &ServiceOptions, listing: &Listing) {
     let since_ms = millis_since_1970(SystemTime::now());
-    let mut file = FileReport::new(shared_settings(options), since_ms, options.has_work());
+    let mut file = FileReport::new(shared_settings(options), since_ms, true);
     let interface = options.interface.as_deref().unwrap_or_default();
     file.address = options.addresses.first().map(|address| format!("{address} dev {interface}"));
     listing.set_file(file.clone());
@@ -40,11 +33,6 @@ pub(super) async fn report_file(
         let listing = listing.clone();
         std::thread::spawn(move || report_edits(&running, file, &listing));
     }
-
-    if options.has_work() {
-        return None;
-    }
-    Some(listing.compare_file(client, id).await)
 }
 
 fn report_edits(running: &ServiceOptions, mut file: FileReport, listing: &Listing) {

@@ -94,6 +94,7 @@ mod tests {
         fs::create_dir(at("db")).unwrap();
         fs::write(at("db/units"), "a.service\nb.service").unwrap();
         assert_eq!(guarded("db", Some("units: [a")), "a.service b.service");
+        assert_eq!(guarded("db", Some("")), "a.service b.service");
         assert_eq!(guarded("db", None), "a.service b.service");
         assert_eq!(guarded("db", Some("units: [a]")), "a.service");
         assert_eq!(guarded("web", Some("units: [a, b, c]")), "b.service c.service");

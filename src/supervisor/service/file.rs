@@ -17,8 +17,11 @@ const UNIT_TYPES: [&str; 8] =
     ["automount", "mount", "path", "service", "socket", "swap", "target", "timer"];
 const REPLACES_IS_GONE: &str =
     "no longer exists: disable the units that it names on all hosts, and then delete this setting";
+const NO_WORK: &str = "the service has neither `units` nor `addresses`, so this host would keep it \
+                       from the others and run nothing: check that the file is complete, or add a \
+                       line like `units: [nginx]`";
 
-/// The content of the file.
+/// The content of the file. It has units, addresses or both.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceOptions {
     /// Where the file was read.
@@ -40,13 +43,6 @@ pub struct ServiceOptions {
     pub ttl: Option<Duration>,
     pub priority: u16,
     pub preempts: bool,
-}
-
-impl ServiceOptions {
-    /// Returns false if the service consists only of its election.
-    pub fn has_work(&self) -> bool {
-        !self.units.is_empty() || !self.addresses.is_empty()
-    }
 }
 
 /// A health check.
@@ -125,6 +121,10 @@ fn read(root: &Node, report: &mut Report) -> ServiceOptions {
     if let (Setting::Given(at, _), [], []) = (&segment, &options.addresses[..], &report.errors[..])
     {
         report.errors.push((*at, "`segment` needs `addresses`".to_owned()));
+    }
+
+    if options.units.is_empty() && options.addresses.is_empty() && report.errors.is_empty() {
+        report.errors.push((root.at, NO_WORK.to_owned()));
     }
 
     if options.units.is_empty() {
@@ -311,8 +311,29 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_service_is_optional() {
-        assert!(parse("# nothing").is_ok());
+    fn a_file_without_work_is_refused() {
+        for text in [
+            "",
+            "\u{feff}\r\n",
+            "# nothing",
+            "---\n",
+            "{}",
+            "units: []\naddresses: []",
+            "priority: 1\nttl: 1m\nfence: none",
+            "interface: eth0\ncheck: {command: [sleep, 1]}\nfollows: {key: k}",
+        ] {
+            let error = parse(text).unwrap_err();
+            assert!(error.contains("neither `units` nor `addresses`"), "{text:?}: {error}");
+        }
+
+        let whole = "ttl: 1m\nunits: [a]";
+        for end in 0..whole.len() {
+            assert!(parse(&whole[..end]).is_err(), "{:?}", &whole[..end]);
+        }
+    }
+
+    #[test]
+    fn units_need_no_address() {
         let text = "units: [srv-data.mount, postgresql@15-main, php8.2-fpm]\nfence: none\n\
                     check: {command: [sleep, 1]}";
         let options = parse(text).unwrap();

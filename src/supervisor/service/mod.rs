@@ -71,8 +71,7 @@ pub async fn run_service(
         runner.listing.update(|report| report.follows = Some(name.clone()));
     }
     let mut candidate = candidate(id, options);
-    let file_verdict = agreement::report_file(client, id, options, &runner.listing).await;
-    candidate.requirements.extend(file_verdict.map(Requirement::Healthy));
+    agreement::report_file(options, &runner.listing);
     if !options.units.is_empty() {
         prepare_fence(&runner, options, &mut candidate).await;
         announce_start(reporter, &notes);

@@ -153,15 +153,21 @@ publish_config() {
 
 # Runs the service `web` on n1 as root.
 root_runs_web() {
-    echo 'ttl: 1h' >web.yaml
+    add_interfaces
+    echo '{address: 10.0.0.101, interface: eth0, ttl: 1h}' >web.yaml
     root_starts service web --config web.yaml
     eventually "root services | has 'web +service +running +n1'"
 }
 
-# Adds the interface eth0, and gives the user the capabilities that virtual IPs need.
-allow_virtual_ips() {
+# Adds the interfaces eth0 and eth1.
+add_interfaces() {
     ip link add name eth0 up type veth peer name eth1
     ip link set eth1 up
     eventually "ip link show eth0 | has 'state UP'"
+}
+
+# Adds the interfaces, and gives the user the capabilities that virtual IPs need.
+allow_virtual_ips() {
+    add_interfaces
     as_user+=("--inh-caps=+net_admin,+net_raw" "--ambient-caps=+net_admin,+net_raw")
 }

@@ -15,23 +15,20 @@ fn until_doctor_notes(site: &Site, text: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
-fn a_host_with_an_empty_file_leaves_the_service_to_the_others() {
+fn a_file_without_work_is_refused_and_its_host_is_no_candidate() {
     let site = Site::start();
-    let _empty = site.serve(1, "");
-    site.until("db", "running [n2] []");
-    let mut first = site.serve(0, "units: [a]\nttl: 1m");
-    site.until("db", "running [n1] [] no_standby");
-    let mut third = site.serve(2, "units: [a]\nttl: 1m");
-    site.until("db", "running [n1] [n3]");
+    for text in ["", "# units: [a]", "{}", "CHECK\nttl: 1m"] {
+        let start = site.configure(2, text);
+        for line in [format!("{start} --check"), start] {
+            let said = site.expect(2, &line);
+            assert!(said.contains("neither `units` nor `addresses`"), "{text:?}: {said}");
+        }
+    }
 
-    signal(first.0.id(), Signal::TERM);
-    first.until_ended();
-    site.until("db", "running [n3] [] no_standby");
-    signal(third.0.id(), Signal::TERM);
-    third.until_ended();
-    let entry = site.until("db", "down [] [] down");
-    assert!(entry["problem"].to_string().contains("no units or addresses"), "{entry}");
+    let _supervisor = site.serve(0, "units: [a]\nttl: 1m");
+    site.until("db", "running [n1] []");
+    site.configure(0, "");
+    until_doctor_notes(&site, "n1.yaml is missing or invalid");
 }
 
 #[test]
@@ -128,7 +125,7 @@ fn doctor_says_which_ttl_outlasts_an_election() {
     fs::write(&node.config, serde_yaml::to_string(&config).unwrap()).unwrap();
     site.cluster.restart_node(0);
 
-    let _supervisor = site.serve(0, "");
+    let _supervisor = site.serve(0, "units: [a]\nttl: 5s");
     until_doctor_notes(&site, "service/db: it needs `ttl: ");
 }
 

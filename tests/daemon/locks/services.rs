@@ -183,10 +183,19 @@ fn a_failed_check_moves_all_units_and_an_outage_is_a_problem() {
 
 #[test]
 fn without_units_the_check_decides_which_hosts_are_candidates() {
+    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+        return;
+    }
+    for change in ["set lo up", "add v1 type veth peer name v2", "set v1 up", "set v2 up"] {
+        assert!(Command::new("ip").arg("link").args(change.split(' ')).status().unwrap().success());
+    }
     let site = Site::start();
     site.sicken("n1");
-    let mut first = site.serve(0, "CHECK\npriority: 9\npreempt: true");
-    let mut second = site.serve(1, "CHECK");
+
+    // The hosts share a kernel, so each has its own address.
+    let file = |host| format!("address: 192.0.2.{host}\ninterface: v{host}\nttl: 1m\nCHECK");
+    let mut first = site.serve(0, &format!("{}\npriority: 9\npreempt: true", file(1)));
+    let mut second = site.serve(1, &file(2));
     site.until("db", "running [n2] [] no_standby");
     wait_until("the failure is shown", || {
         site.expect(0, "services db").contains("status 11").then_some(())
@@ -224,7 +233,7 @@ fn a_move_is_not_undone_and_a_failed_one_lets_the_service_return() {
     assert!(site.log().starts_with("n1 +a, n1 -a, n3 +a, n3 -a, n2 +a, n2 -a, "), "{}", site.log());
     site.expect(4, "move db --to n4");
     site.expect(3, "move other");
-    site.expect(2, "pause address/db");
+    assert!(site.expect(3, "pause address/db").contains("the service \"db\""));
     site.expect(0, "pause db");
 
     // No host acquires the service just to pass it on during a move or a pause. After the failed

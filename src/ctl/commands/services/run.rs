@@ -26,7 +26,7 @@ use crate::session::Session;
 This command makes this host a candidate, and may start the service here. To only see where the
 service runs, use `quorumctl services NAME`.
 
-The unit quorumd-service@NAME runs this command. Every setting in the file is optional:
+The unit quorumd-service@NAME runs this command. The file needs `units`, `addresses` or both:
 
   units: [srv-data.mount, postgresql@15-main]
   addresses: [10.0.0.100]
@@ -84,11 +84,9 @@ fn check_file(session: &Session, name: &str, path: &Path) -> Result<u8, Failure>
         Ok(check) => check.obstacle(),
         Err(error) => Some(error),
     });
-    let is_empty = !options.has_work();
-    let empty = is_empty.then(|| "this host would lead without units or addresses".to_owned());
     let units = unusable_units(&options.units);
 
-    for warning in [interface, check, empty].into_iter().flatten().chain(units) {
+    for warning in [interface, check].into_iter().flatten().chain(units) {
         print_note(&format!("{warning} (warning)"));
     }
     let line = summary(&options);
@@ -128,8 +126,7 @@ fn summary(options: &ServiceOptions) -> String {
     let interface = options.interface.as_deref().unwrap_or_default();
     let addresses = options.addresses.iter().map(|address| format!("{address} on {interface}"));
     let parts: Vec<String> = addresses.chain(options.units.iter().cloned()).collect();
-    let parts =
-        if parts.is_empty() { "only the election".to_owned() } else { parts.join(", then ") };
+    let parts = parts.join(", then ");
 
     let host = match &options.follows {
         None => "any one host".to_owned(),
@@ -144,7 +141,7 @@ fn summary(options: &ServiceOptions) -> String {
     let time = |duration: Duration| DurationText(duration).to_string();
     let ttl = options.ttl.map_or("auto".to_owned(), time);
     let priority = options.priority;
-    let of = if options.units.is_empty() && !options.addresses.is_empty() { "of" } else { "on" };
+    let of = if options.units.is_empty() { "of" } else { "on" };
     let mut line = format!("valid: {parts} {of} {host}; ttl {ttl}, priority {priority}");
     line.extend(options.segment.iter().map(|segment| format!(", in the segment {segment}")));
     line.extend(options.preempts.then_some(", preempts"));

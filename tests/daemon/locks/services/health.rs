@@ -237,7 +237,7 @@ fn a_reboot_waits_for_a_voter_that_is_about_to_reset_itself() {
 fn a_dead_host_that_follows_a_key_is_no_standby() {
     let site = Site::start();
     site.expect(0, "put primary n1");
-    let hosts = [0, 1, 2].map(|host| site.serve(host, "follows: {key: primary}"));
+    let hosts = [0, 1, 2].map(|host| site.serve(host, "units: [a]\nfollows: {key: primary}"));
     site.until("db", "running [n1] [n2,n3]");
 
     signal(hosts[2].0.id(), Signal::KILL);
@@ -251,7 +251,7 @@ fn a_dead_host_that_follows_a_key_is_no_standby() {
 fn a_drain_waits_for_a_service_that_has_just_lost_its_lease_on_the_host() {
     let site = Site::start();
     site.expect(0, "put primary n1");
-    let hosts = [0, 1].map(|host| site.serve(host, "follows: {key: primary}\nttl: 3s"));
+    let hosts = [0, 1].map(|host| site.serve(host, "units: [a]\nfollows: {key: primary}\nttl: 3s"));
     site.until("db", "running [n1] [n2]");
     signal(hosts[0].0.id(), Signal::STOP);
     site.until("db", "down [] [n2] down");
@@ -265,7 +265,7 @@ fn a_drain_waits_for_a_service_that_has_just_lost_its_lease_on_the_host() {
 fn a_drain_is_withdrawn_if_what_a_service_follows_stays() {
     let site = Site::start();
     site.expect(0, "put primary n1");
-    let _hosts = [0, 1].map(|host| site.serve(host, "follows: {key: primary}"));
+    let _hosts = [0, 1].map(|host| site.serve(host, "units: [a]\nfollows: {key: primary}"));
     site.until("db", "running [n1] [n2]");
 
     let said = site.expect(4, "drain n1");
@@ -279,7 +279,7 @@ fn the_output_of_a_check_is_only_in_the_log_of_its_supervisor() {
     site.sicken("n1");
     let log = site.path("supervisor.log");
     let mut command = site.command(0, &program("quorumctl"));
-    command.args(site.configure(0, "CHECK").split(' '));
+    command.args(site.configure(0, "units: [a]\nCHECK").split(' '));
     let _supervisor = Process::spawn(command.stderr(fs::File::create(&log).unwrap()));
 
     let listed = wait_until("the failure is listed", || {
