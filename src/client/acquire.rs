@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use quorumd_base::limits;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::call::{Call, Client, message};
@@ -85,6 +84,8 @@ pub struct Acquiring {
     /// The lease of the queue entry. `None` after the lease has ended, and once the lock is
     /// acquired.
     lease: Option<OwnLease>,
+    /// The newest epoch that the client knew when the lease was granted.
+    lease_epoch: u64,
     /// The request for the queue entry, and the daemon's messages. `None` after the connection
     /// broke.
     place: Option<(Call, Lines)>,
@@ -166,6 +167,7 @@ impl Acquiring {
             wanted,
             since: Instant::now(),
             lease: None,
+            lease_epoch: 0,
             place: None,
             refusal: None,
             is_held: false,
@@ -247,6 +249,7 @@ impl Acquiring {
         let (Wanted::Election(CampaignOptions { ttl, info, outlives_process, .. })
         | Wanted::Lock(AcquireOptions { ttl, info, outlives_process, .. })) = &self.wanted;
         let own = OwnLease::grant(&self.client, *ttl, info.clone(), *outlives_process).await?;
+        self.lease_epoch = self.client.newest_epoch().epoch;
         Ok(self.lease.insert(own).lease().id)
     }
 
@@ -332,16 +335,10 @@ impl Acquiring {
                         let holder_count = holder_count.unwrap_or(holders.len() as u64);
                         return Ok(Some(Turn::Waiting { position, holders, holder_count }));
                     }
-                    PlaceMessage::Held { token, revision, .. }
-                    | PlaceMessage::Leader { token, revision, .. }
-                        if self.needs_new_token(token, revision) =>
-                    {
-                        (self.lease, self.place) = (None, None);
-                    }
                     PlaceMessage::Held { token, .. }
                     | PlaceMessage::Leader { token, .. }
                     | PlaceMessage::AtRisk { token, .. } => match self.begin(token).await {
-                        Ok(hold) => return Ok(Some(Turn::Held(hold))),
+                        Ok(hold) => return Ok(hold.map(Turn::Held)),
                         Err(error) if self.is_overdue() => return Err(error),
                         Err(error) => self.recover(error)?,
                     },
@@ -360,14 +357,19 @@ impl Acquiring {
         Ok(None)
     }
 
-    /// Returns true if a supervisor must queue again before it starts its work, because a database
-    /// may refuse the token. A jump raises the revision by this much, unless it closely follows a
-    /// rise or another jump in format 9, where the cluster gives waiters new tokens itself. Months
-    /// of writes have the same effect, and then cost the waiter its turn, once.
-    fn needs_new_token(&self, token: u64, revision: u64) -> bool {
+    /// Returns true if any response to this client has shown an epoch that may have begun after
+    /// `token` was issued. A database may refuse such a token, so no work should start with it.
+    #[doc(hidden)]
+    pub fn precedes_jump(&self, token: u64) -> bool {
+        // A waiter whose lease is older than the epoch may have got a new token from the cluster.
+        let newest = self.client.newest_epoch();
+        newest.epoch != self.lease_epoch && token <= newest.revision
+    }
+
+    fn outlives_process(&self) -> bool {
         let (Wanted::Election(CampaignOptions { outlives_process, .. })
         | Wanted::Lock(AcquireOptions { outlives_process, .. })) = self.wanted;
-        outlives_process && revision.saturating_sub(token) >= limits::EPOCH_REVISIONS
+        outlives_process
     }
 
     /// Waits until the lock or the election is held.
@@ -380,16 +382,22 @@ impl Acquiring {
     }
 
     /// Creates the `Hold`. The message with the token may have waited in a buffer for any length of
-    /// time, so this requests the lease deadline again.
-    async fn begin(&mut self, token: u64) -> Result<Hold, Error> {
+    /// time, so this requests the lease deadline again. Returns `None` if a supervisor must queue
+    /// again for a new token.
+    async fn begin(&mut self, token: u64) -> Result<Option<Hold>, Error> {
         // If this future is dropped, the next call repeats the request and gets the token again.
         let place = self.place.take();
         let lease = self.lease.as_ref().expect("`next` has just checked this").lease();
         let confirmed = timeout(CONFIRM_WITHIN, first_confirmation(lease)).await;
         let valid_until = confirmed.map_err(|_| Error::TimedOut { waited: CONFIRM_WITHIN })??;
         let lease = self.lease.take().expect("it was there a moment ago");
+        if self.outlives_process() && self.precedes_jump(token) {
+            return Ok(None);
+        }
+
         self.is_held = true;
-        Ok(Hold::follow(self.client.clone(), self.name.clone(), token, lease, valid_until, place))
+        let (client, name) = (self.client.clone(), self.name.clone());
+        Ok(Some(Hold::follow(client, name, token, lease, valid_until, place)))
     }
 }
 

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use super::clock::BootInstant;
-use super::connection::{Connections, Lines, RawResponse, RequestBody};
+use super::connection::{Connections, Lines, RawResponse, RequestBody, SeenEpoch};
 use super::error::Error;
 use super::fence::Fence;
 use super::messages::{Applied, DurationText, Problem};
@@ -387,6 +387,10 @@ impl Client {
     /// Returns the path of the socket.
     pub fn socket(&self) -> &Path {
         self.connections.socket()
+    }
+
+    pub(super) fn newest_epoch(&self) -> SeenEpoch {
+        self.connections.newest_epoch()
     }
 
     /// Sends a request, and retries it if its options allow that. Returns only successful

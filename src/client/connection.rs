@@ -94,6 +94,22 @@ pub(super) struct Connections {
     idle: Mutex<Vec<(Instant, Connection)>>,
     /// True if the latest response came from an agent.
     is_agent: AtomicBool,
+    newest_epoch: Mutex<SeenEpoch>,
+}
+
+/// The newest epoch that a response has named. Zero before the first one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SeenEpoch {
+    pub(super) epoch: u64,
+    /// The revision of the first such response. Every greater token belongs to this epoch.
+    pub(super) revision: u64,
+}
+
+impl SeenEpoch {
+    fn of(headers: &http::HeaderMap) -> Option<Self> {
+        let number = |name: &str| headers.get(name)?.to_str().ok()?.parse().ok();
+        Some(Self { epoch: number("quorumd-epoch")?, revision: number("quorumd-revision")? })
+    }
 }
 
 /// The status, headers and whole body of a response.
@@ -104,7 +120,24 @@ pub(super) struct RawResponse {
 
 impl Connections {
     pub(super) fn new(socket: PathBuf) -> Self {
-        Self { socket, idle: Mutex::new(Vec::new()), is_agent: AtomicBool::new(false) }
+        Self {
+            socket,
+            idle: Mutex::new(Vec::new()),
+            is_agent: AtomicBool::new(false),
+            newest_epoch: Mutex::default(),
+        }
+    }
+
+    pub(super) fn newest_epoch(&self) -> SeenEpoch {
+        *lock(&self.newest_epoch)
+    }
+
+    /// Epochs only grow, but responses may overtake each other or come from a member that lags.
+    fn note_epoch(&self, headers: &http::HeaderMap) {
+        let mut newest = lock(&self.newest_epoch);
+        if let Some(seen) = SeenEpoch::of(headers).filter(|seen| seen.epoch > newest.epoch) {
+            *newest = seen;
+        }
     }
 
     pub(super) fn is_agent(&self) -> bool {
@@ -166,6 +199,7 @@ impl Connections {
                 Ok(response) => {
                     let is_agent = response.headers().contains_key(AGENT_HEADER);
                     self.is_agent.store(is_agent, Ordering::Relaxed);
+                    self.note_epoch(response.headers());
                     return Ok((response, connection));
                 }
                 Err(mut failed) => match failed.take_message() {

@@ -405,9 +405,10 @@ impl<T: Task> Round<'_, '_, T> {
 
     fn start(&mut self) -> Result<Input, Interruption> {
         let hold = self.hold.as_ref().expect("the lock was acquired");
-        self.supervisor = granted(hold, self.task.kind());
+        let is_outdated = self.acquiring.as_ref().is_some_and(|it| it.precedes_jump(hold.token()));
+        self.supervisor = granted(hold, self.task.kind()).filter(|_| !is_outdated);
 
-        // This process may have been paused since the lock was acquired.
+        // Since the lock was acquired, this process may have been paused, or have seen a new epoch.
         if self.supervisor.is_none() {
             return Ok(Input::TooLate);
         }

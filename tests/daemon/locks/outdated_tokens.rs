@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use crate::support::harness::{Cluster, Options, Process, quorumctl, wait_until};
+use rustix::process::Signal;
+
+use crate::support::harness::{Cluster, Options, Process, quorumctl, signal, wait_until};
 use crate::support::http::{ask, post};
 
 #[test]
@@ -10,7 +12,7 @@ fn nothing_ends_but_nothing_begins_with_an_old_token() {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let node = &cluster.nodes[0];
     let request = |target: &str| post(&node.socket, target, "");
-    let step = "/v1/lead/billing?for=1s";
+    let step = "/v1/lead/billing?for=1s&id=a";
     request(step).expect(200);
     let timed = request("/v1/locks/timed?for=1h").expect(200).json()["token"].clone();
     let member = node.admin_socket();
@@ -42,4 +44,31 @@ fn nothing_ends_but_nothing_begins_with_an_old_token() {
     ask(&member, &release, &[], b"").expect(200);
     assert!(supervisor.until_ended().success());
     assert!(fs::read_to_string(file).unwrap().parse::<u64>().unwrap() > restored);
+}
+
+#[test]
+fn a_supervisor_that_got_its_lock_before_a_short_jump_starts_with_a_new_token() {
+    let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let node = &cluster.nodes[0];
+    let member = node.admin_socket();
+    let backup = node.admin_get("/v1/backup").body;
+    let restore = || ask(&member, "PUT /v1/backup", &[], &backup).expect(200).json();
+
+    // A jump that closely follows another one is short.
+    restore();
+    let first = post(&member, "/v1/locks/x", r#"{"bind": "process"}"#).json();
+    let file = node.home.join("token");
+    let work = ["lock", "x", "--ttl", "1h", "--", "sh", "-c", "printf $QUORUMD_TOKEN >$0"];
+    let mut supervisor = Process::spawn(quorumctl(&node.socket).args(work).arg(&file));
+    let token_of = |role: &str| node.get("/v1/locks/x").json()[role][0]["token"].as_u64();
+    let old = wait_until("it waits", || token_of("waiters"));
+
+    signal(supervisor.0.id(), Signal::STOP);
+    ask(&member, &format!("DELETE /v1/locks/x?token={}", first["token"]), &[], b"").expect(200);
+    assert_eq!(token_of("holders"), Some(old));
+    let jump = restore()["revision"].as_u64().unwrap();
+    signal(supervisor.0.id(), Signal::CONT);
+
+    assert!(supervisor.until_ended().success());
+    assert!(fs::read_to_string(file).unwrap().parse::<u64>().unwrap() > jump);
 }
