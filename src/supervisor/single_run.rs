@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorumd_client::{AcquireOptions, Acquiring, Client, Error, Hold, StopCause, Turn};
+use quorumd_support::terminal::print_note;
 use rustix::process::Signal;
 
 use super::command::CommandTask;
@@ -37,14 +38,17 @@ pub enum RunEnd {
     Exited(u8),
     /// It was stopped, so this status says nothing about its work.
     Interrupted(u8),
-    /// A condition of the unit is not met on this host, so nothing ran.
-    NotStarted,
+    /// It is certain that nothing ran. The status is 0 if a condition of the unit is not met on
+    /// this host.
+    NotStarted(u8),
 }
 
 pub struct SingleRun<'a> {
     runner: Runner<'a>,
     own: &'a OwnProgram,
     ttl: Option<Duration>,
+    /// The request with which the lock was acquired.
+    acquired: Option<Acquiring>,
 }
 
 impl<'a> SingleRun<'a> {
@@ -55,7 +59,7 @@ impl<'a> SingleRun<'a> {
         ttl: Option<Duration>,
     ) -> io::Result<Self> {
         let runner = Runner { watchdog: Watchdog::start(ttl), ..Runner::new(client, reporter)? };
-        Ok(Self { runner, own, ttl })
+        Ok(Self { runner, own, ttl, acquired: None })
     }
 
     pub fn lost_before_start() -> Failure {
@@ -81,6 +85,8 @@ impl<'a> SingleRun<'a> {
         let held = self.unless_signalled(until_held(&mut acquiring)).await;
         if held.is_err() {
             acquiring.leave().await;
+        } else {
+            self.acquired = Some(acquiring);
         }
         held
     }
@@ -94,29 +100,47 @@ impl<'a> SingleRun<'a> {
         variable: (&'static str, String),
         listing: &Listing,
     ) -> Result<(Hold, RunEnd), Failure> {
+        if self.acquired.as_ref().is_some_and(|it| it.precedes_jump(hold.token())) {
+            let message = "the cluster has begun a new epoch, so a database may refuse the token: \
+                           the next start runs the job";
+            return Ok(not_started(hold, &Failure::new(HOLD_LOST, message)));
+        }
+        let Some(supervisor) = granted(&hold, WorkKind::Command) else {
+            return Ok(not_started(hold, &Self::lost_before_start()));
+        };
+
         let runner = &mut self.runner;
-        let supervisor = granted(&hold, WorkKind::Command).ok_or_else(Self::lost_before_start)?;
-        let (hold, outcome) = match program {
+        let ((hold, outcome), was_not_started) = match program {
             Program::Command(command) => {
                 let name = hold.name().to_vec();
-                let mut work = CommandTask::new(runner, self.own, &name, command)?;
+                let mut work = match CommandTask::new(runner, self.own, &name, command) {
+                    Ok(work) => work,
+                    Err(error) => return Ok(not_started(hold, &error.into())),
+                };
                 work.listing = listing.clone();
                 work.variables.push((variable.0, variable.1.into()));
-                work.start(&hold)?;
-                runner.supervise(supervisor, hold, &mut work, pending()).await?
+                if let Err(failure) = work.start(&hold) {
+                    return Ok(not_started(hold, &failure));
+                }
+                let ended = runner.supervise(supervisor, hold, &mut work, pending()).await?;
+                (ended, work.was_not_started())
             }
             Program::Unit { unit, notes } => {
                 let units = UnitGroup::new(Job::Runs(unit.clone()));
+                let (client, reporter) = (runner.client, runner.reporter);
                 let mut work =
-                    UnitRun::start(&units, notes, &hold, variable, runner.client, runner.reporter)?;
+                    match UnitRun::start(&units, notes, &hold, variable, client, reporter) {
+                        Ok(work) => work,
+                        Err(error) => return Ok(not_started(hold, &error.into())),
+                    };
                 let ended = runner.supervise(supervisor, hold, &mut work, pending()).await?;
                 work.notes.remove();
-                if work.was_skipped {
-                    return Ok((ended.0, RunEnd::NotStarted));
-                }
-                ended
+                (ended, work.was_not_started)
             }
         };
+        if was_not_started {
+            return Ok((hold, RunEnd::NotStarted(outcome.status)));
+        }
 
         let status = match outcome.signal {
             _ if outcome.is_lost => HOLD_LOST,
@@ -135,6 +159,12 @@ impl<'a> SingleRun<'a> {
     pub async fn release(&self, hold: Hold, cause: Option<StopCause>) {
         self.runner.release(hold, cause).await;
     }
+}
+
+/// Reports a failure before the start. The caller keeps the lock, to take back its record.
+fn not_started(hold: Hold, failure: &Failure) -> (Hold, RunEnd) {
+    print_note(&failure.message);
+    (hold, RunEnd::NotStarted(failure.status))
 }
 
 async fn until_held(acquiring: &mut Acquiring) -> Result<Hold, Failure> {

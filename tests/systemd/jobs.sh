@@ -26,10 +26,11 @@ timed_jobs() {
     known_jobs broken missing remains retried picky choosy long
     inside web2 systemctl start quorumd-once@{broken,missing,remains}
     until_so 20 "broken has failed" eval 'history_of web1 broken | grep failed'
-    until_so 20 "missing has failed" eval 'history_of web1 missing | grep failed'
+    until_so 20 "missing has failed" listed "could not be started" job/missing
+    lacks web2 history_of web1 missing
     until_so 20 "remains has ended" eval 'history_of web1 remains | grep "ok$"'
     is inactive "property web2 remains ActiveState"
-    shown "the history has the result of services that fail, do not exist, or remain after exit"
+    shown "the history has the result of services that fail or remain after exit, and lacks a missing one"
 
     put_file retried.service '[Service]' Type=oneshot Restart=on-failure \
         'ExecStart=/bin/sh -c "test -e /run/retried || ! touch /run/retried"'

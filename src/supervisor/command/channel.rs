@@ -12,11 +12,13 @@
 //! - `terminating` says that `quorumctl` sends SIGTERM, so that the guard sends no second one.
 //! - The end of the stream means that `quorumctl` has ended.
 //!
-//! The guard responds only with notes for people, one in each line.
+//! The guard responds only with notes for people, one in each line. The note [`NOT_STARTED`] also
+//! proves that the command has never run, which no exit status can.
 //!
 //! A `quorumctl` that has waited during an upgrade starts the guard of the new version, so messages
 //! keep their form, and unknown ones are ignored.
 
+use std::cell::Cell;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -41,8 +43,15 @@ const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// Room for the notes of a guard that have arrived since the last read.
 const NOTES_BYTES_MAX: usize = 4 * 1024;
 
+/// The only note of a guard whose command was never executed.
+pub(super) const NOT_STARTED: &str = "the command was not started";
+
 /// The end of the socket pair that `quorumctl` has.
-pub(crate) struct GuardSender(UnixStream);
+pub(crate) struct GuardSender {
+    stream: UnixStream,
+    /// True once the note [`NOT_STARTED`] has been read.
+    was_not_started: Cell<bool>,
+}
 
 /// The end of the socket pair that a guard has.
 pub(crate) struct GuardReceiver {
@@ -80,7 +89,7 @@ impl GuardSender {
         // If the guard is stopped (SIGSTOP), writing to it must not block this process, which must
         // still stop the command in time.
         ours.set_nonblocking(true)?;
-        Ok((Self(ours), theirs.into()))
+        Ok((Self { stream: ours, was_not_started: Cell::new(false) }, theirs.into()))
     }
 
     /// Sends the message to start the command.
@@ -101,7 +110,7 @@ impl GuardSender {
         let input = [input];
         ancillary.push(SendAncillaryMessage::ScmRights(&input));
         let data = [IoSlice::new(message.as_bytes())];
-        let sent = sendmsg(&self.0, &data, &mut ancillary, SendFlags::NOSIGNAL)?;
+        let sent = sendmsg(&self.stream, &data, &mut ancillary, SendFlags::NOSIGNAL)?;
         if sent < message.len() {
             return Err(io::Error::other("the guard's socket is full: the request was truncated"));
         }
@@ -123,16 +132,31 @@ impl GuardSender {
     /// Returns the newest note of the guard, or `None` if the guard has ended. This future may be
     /// dropped at any time.
     pub(crate) async fn next_note(&self) -> Option<String> {
-        let socket = tokio::net::UnixStream::from_std(self.0.try_clone().ok()?).ok()?;
+        let socket = tokio::net::UnixStream::from_std(self.stream.try_clone().ok()?).ok()?;
+        socket.async_io(Interest::READABLE, || self.read_note()).await.ok()?
+    }
+
+    /// Returns true if the guard, which has ended, has said that it never executed the command.
+    pub(crate) fn was_not_started(&self) -> bool {
+        // The end of the guard may have been noticed before its note.
+        let _ = self.read_note();
+        self.was_not_started.get()
+    }
+
+    fn read_note(&self) -> io::Result<Option<String>> {
         let mut bytes = vec![0; NOTES_BYTES_MAX];
-        let read = socket.async_io(Interest::READABLE, || (&self.0).read(&mut bytes)).await;
-        String::from_utf8_lossy(&bytes[..read.ok()?]).lines().last().map(str::to_owned)
+        let read = (&self.stream).read(&mut bytes)?;
+        let note = String::from_utf8_lossy(&bytes[..read]).lines().last().map(str::to_owned);
+        if note.as_deref() == Some(NOT_STARTED) {
+            self.was_not_started.set(true);
+        }
+        Ok(note)
     }
 
     fn send(&self, channel: &str) {
         // This fails if the guard has ended or is stopped. Such a guard kills nothing, and the next
         // confirmation of the lease sends a new deadline.
-        let _ = (&self.0).write(channel.as_bytes());
+        let _ = (&self.stream).write(channel.as_bytes());
     }
 }
 

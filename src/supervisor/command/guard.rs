@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::io;
 use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use quorumd_base::Priority;
 use quorumd_client::{BootInstant, Client};
@@ -20,7 +20,8 @@ use rustix::process::{
 use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::channel::{GuardReceiver, StartMessage};
+use super::channel::{GuardReceiver, NOT_STARTED, StartMessage};
+use super::exec_failure::{self, ExecFailure};
 use super::guarded::OwnProgram;
 use super::leftovers::Leftovers;
 use super::processes::{Descendants, group_of, is_stopped, reap, rehearse_signal};
@@ -55,14 +56,18 @@ pub async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure
     // If `quorumctl` has failed already, the command must not start at all.
     let mut supervisor = Supervisor::guard();
     channel.report_to(&mut supervisor);
-    let command = if supervisor.must_take_over(BootInstant::now()) {
-        CommandState::Ended(HOLD_LOST)
+    let (command, exec_failure) = if supervisor.must_take_over(BootInstant::now()) {
+        channel.send_note(NOT_STARTED);
+        (CommandState::Ended(HOLD_LOST), None)
     } else {
-        CommandState::Running(Pid::from_child(&start(own, command, begin)?))
+        let started = start(own, command, begin);
+        let (pid, exec_failure) = started.inspect_err(|_| channel.send_note(NOT_STARTED))?;
+        (CommandState::Running(pid), exec_failure)
     };
 
     let mut guarded = Guarded {
         command,
+        exec_failure,
         children,
         reporter,
         has_got_sigterm: false,
@@ -79,13 +84,19 @@ pub async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure
     })
 }
 
-fn start(own: &OwnProgram, command: &[OsString], begin: StartMessage) -> Result<Child, Failure> {
+fn start(
+    own: &OwnProgram,
+    command: &[OsString],
+    begin: StartMessage,
+) -> Result<(Pid, Option<ExecFailure>), Failure> {
     let mut exec = own.command("__exec");
     exec.arg("--parent").arg(getpid().as_raw_pid().to_string()).arg("--").args(command);
     exec.stdin(Stdio::from(begin.input)).envs(begin.environment);
-    exec.spawn().map_err(|error| {
+    let exec_failure = ExecFailure::listen(&mut exec);
+    let child = exec.spawn().map_err(|error| {
         Failure::new(CANNOT_RUN, format!("cannot start {:?}: {error}", command[0]))
-    })
+    })?;
+    Ok((Pid::from_child(&child), exec_failure))
 }
 
 #[derive(Clone, Copy)]
@@ -98,6 +109,8 @@ enum CommandState {
 /// A command and its descendants, as their guard sees them.
 struct Guarded<'a> {
     command: CommandState,
+    /// `None` once `quorumctl` has been told of a failure.
+    exec_failure: Option<ExecFailure>,
     children: Arrivals,
     reporter: &'a Reporter,
     /// True if `quorumctl` has sent SIGTERM before this guard took over.
@@ -121,6 +134,10 @@ impl Guarded<'_> {
     ) -> io::Result<u8> {
         'guarding: loop {
             let status = self.reap()?;
+            if self.exec_failure.take_if(|failure| failure.was_reported()).is_some() {
+                channel.send_note(NOT_STARTED);
+            }
+
             let now = BootInstant::now();
             channel.report_to(&mut supervisor);
             if let (CommandState::Ended(status), true) = (self.command, channel.is_unlocked) {
@@ -264,13 +281,21 @@ pub fn exec(parent: i32, command: &[OsString]) -> Failure {
     if getppid().map(Pid::as_raw_pid) != Some(parent) {
         return Failure::new(CANNOT_RUN, "cannot run CMD: its guard process has ended");
     }
+
+    let failure = execute(command);
+    exec_failure::report();
+    failure
+}
+
+fn execute(command: &[OsString]) -> Failure {
     // The command gets its own session, not only its own process group. The terminal stops a
     // background group that reads from it, but not a process that has no controlling terminal.
     if let Err(error) = setsid() {
         return Failure::new(CANNOT_RUN, format!("cannot create a session: {error}"));
     }
     let (program, arguments) = command.split_first().expect("clap requires a command");
-    Failure::cannot_run(program, &Command::new(program).args(arguments).exec())
+    let error = Command::new(program).args(arguments).env_remove(exec_failure::VARIABLE).exec();
+    Failure::cannot_run(program, &error)
 }
 
 fn forward_signal(signal: Signal, command: Pid) {

@@ -195,6 +195,11 @@ impl GuardedCommand {
         }
     }
 
+    /// Returns true if it is certain that the command, which has ended, was never executed.
+    pub(crate) fn was_not_started(&self) -> bool {
+        self.guard.as_ref().is_some_and(|guard| guard.channel.was_not_started())
+    }
+
     /// Reaps orphans while no command runs. As process 1 of a container, this process gets orphans
     /// at any time. Returns only errors. This future may be dropped at any time.
     pub async fn reap_orphans(&mut self) -> io::Result<Infallible> {

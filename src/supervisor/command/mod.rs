@@ -19,6 +19,7 @@
 //! - CMD changes to another user: it cannot be signalled.
 
 pub(super) mod channel;
+mod exec_failure;
 pub mod guard;
 pub(crate) mod guarded;
 mod leftovers;
@@ -96,6 +97,11 @@ impl<'a> CommandTask<'a> {
             restart: Restart::Never,
             guarded: GuardedCommand::new(own.clone())?,
         })
+    }
+
+    /// Returns true if it is certain that the command, which has ended, was never executed.
+    pub(super) fn was_not_started(&self) -> bool {
+        self.guarded.was_not_started()
     }
 }
 

@@ -28,12 +28,12 @@ pub(crate) struct UnitRun<'a> {
     killer: Killer,
     /// Runs or stops the units. Ends when none of them runs.
     activity: Activity<'a, io::Result<UnitEnd>>,
-    /// True once a condition of the unit has prevented its start.
-    pub(crate) was_skipped: bool,
+    /// True once it is certain that systemd has not started the unit.
+    pub(crate) was_not_started: bool,
 }
 
 enum UnitEnd {
-    Skipped,
+    NotStarted(u8),
     Status(u8),
 }
 
@@ -58,7 +58,7 @@ impl<'a> UnitRun<'a> {
         // The list of services shows a job as running until its stop has ended.
         let monitor = StopMonitor { units, client, reporter, listing: Listing::default(), lease };
         let activity = Box::pin(run_to_end(monitor.clone()));
-        Ok(Self { monitor, notes, killer: Killer::default(), activity, was_skipped: false })
+        Ok(Self { monitor, notes, killer: Killer::default(), activity, was_not_started: false })
     }
 }
 
@@ -88,9 +88,9 @@ impl Work for UnitRun<'_> {
 
     async fn ended(&mut self) -> io::Result<u8> {
         match self.activity.as_mut().await? {
-            UnitEnd::Skipped => {
-                self.was_skipped = true;
-                Ok(SUCCESS)
+            UnitEnd::NotStarted(status) => {
+                self.was_not_started = true;
+                Ok(status)
             }
             UnitEnd::Status(status) => Ok(status),
         }
@@ -129,7 +129,7 @@ async fn run_to_end(monitor: StopMonitor<'_>) -> io::Result<UnitEnd> {
             "{name} was not started, because one of its conditions is not met: another host can \
              run it"
         ));
-        return Ok(UnitEnd::Skipped);
+        return Ok(UnitEnd::NotStarted(SUCCESS));
     }
 
     has_started |= state.has_started_since(&before);
@@ -137,5 +137,10 @@ async fn run_to_end(monitor: StopMonitor<'_>) -> io::Result<UnitEnd> {
         return Ok(UnitEnd::Status(SUCCESS));
     }
     reporter.print_note(&if has_started { state.end_of_run() } else { state.end(false) });
+
+    // A failed start alone proves nothing, because systemd may have forgotten the run already.
+    if !has_started && [before, state].iter().all(|it| it.load_failure().is_some()) {
+        return Ok(UnitEnd::NotStarted(FAILED));
+    }
     Ok(UnitEnd::Status(FAILED))
 }

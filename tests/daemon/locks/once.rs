@@ -1,6 +1,7 @@
 //! Tests `quorumctl once` with real jobs on three hosts.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -168,7 +169,7 @@ fn a_new_job_skips_only_an_old_due_time_from_before_its_first_start() {
 fn a_job_that_is_deployed_during_a_pause_runs_for_a_due_time_in_that_pause() {
     let cluster = single_node();
     let job = Job::new(&cluster, "report");
-    expect_success(cluster.socket(0), &["pause", "report", "--wait", "0s"]);
+    expect_success(cluster.socket(0), &["pause", "job/report", "--allow-unknown"]);
     for schedule in [FIRST, SECOND] {
         assert_eq!((status(job.start(0, &[schedule], "true")), job.log().len()), (0, 0));
     }
@@ -241,7 +242,7 @@ fn an_interrupted_run_is_repeated_only_if_that_was_chosen() {
         let first = job.start(0, &[FIRST, choice], &format!("trap 'exit 0' TERM; {UNTIL_GO}"));
         until("the job runs", || job.log().len() == 1);
         let second = job.start(1, &[FIRST, choice], "true");
-        job.until_waiting(history.len() - 1);
+        job.until_waiting(1);
         assert_eq!(job.history(), ["running"]);
         signal(first.0.id(), sent);
         assert_eq!(status(second), 0);
@@ -249,6 +250,55 @@ fn an_interrupted_run_is_repeated_only_if_that_was_chosen() {
         assert_eq!(job.on_all(&[FIRST, choice], "true"), [0; 3]);
         assert_eq!(job.log().len(), history.len());
     }
+}
+
+#[test]
+fn a_command_that_never_started_has_not_run() {
+    let cluster = Cluster::start();
+    for choice in ["--at-least-once", "--at-most-once"] {
+        let job = Job::known(&cluster, &choice[2..]);
+        let path = |name| job.directory.path().join(name);
+        fs::write(path("plain"), "").unwrap();
+        fs::write(path("script"), "#!/no/interpreter\n").unwrap();
+        fs::set_permissions(path("script"), fs::Permissions::from_mode(0o755)).unwrap();
+
+        for (program, wanted) in [("./missing", 127), ("./plain", 126), ("./script", 127)] {
+            let mut line = quorumctl(cluster.socket(0));
+            line.args(["once", job.name, FIRST, choice, "--", program]).current_dir(path(""));
+            let (code, _, said) = run(&mut line);
+            assert!(code == Some(wanted) && said.contains("cannot run"), "{code:?} {said}");
+        }
+        assert_eq!(job.history(), [""; 0]);
+        let listed = expect_success(cluster.socket(0), &["services", job.name]);
+        assert!(listed.contains("could not be started"), "{listed}");
+
+        // A command that has started counts as having run, whatever its status.
+        let script = r#"test -z "$QUORUMD_EXEC_FAILURE" && exec ./missing"#;
+        assert_eq!(job.on_all(&[FIRST, choice], script), [0, 0, 127]);
+        assert_eq!(job.history(), ["failed with status 127"]);
+        assert_eq!(job.log().len(), 1);
+    }
+}
+
+#[test]
+fn a_host_that_saw_the_run_recorded_runs_the_job_if_the_command_does_not_start() {
+    let cluster = Cluster::start();
+    let job = Job::known(&cluster, "invoices");
+    let holder = job.start(0, &[FIRST], UNTIL_GO);
+    until("the job runs", || job.log().len() == 1);
+
+    // The record of a run whose host has yet to start the command looks the same.
+    let second = job.start(1, &[FIRST, "--at-most-once"], "true");
+    job.until_waiting(1);
+    fs::write(job.directory.path().join("go"), "").unwrap();
+    assert_eq!(([holder, second].map(status), job.log().len()), ([0; 2], 1));
+
+    let mut missing = quorumctl(cluster.socket(0));
+    missing.args(["once", job.name, SECOND, "--at-most-once", "--", "/no/such/command"]);
+    let first = Process::spawn(&mut missing);
+    assert_eq!(status(job.start(1, &[SECOND, "--at-most-once"], "true")), 0);
+    assert!([0, 127].contains(&status(first)));
+    assert_eq!(job.log().len(), 2);
 }
 
 #[test]
@@ -340,7 +390,7 @@ fn a_paused_job_finishes_its_run_and_does_not_start_again() {
     assert_eq!((job.on_all(&[SECOND], "true"), job.log().len()), ([0; 3], 1));
 
     expect_success(socket, &["pause", "quorumd-once/report"]);
-    expect_success(socket, &["resume", "report"]);
+    assert!(expect_success(socket, &["resume", "report"]).contains("quorumd-once/report"));
     assert_eq!((job.on_all(&[SECOND], "true"), job.log().len()), ([0; 3], 1));
     expect_success(socket, &["resume", "quorumd-once/report"]);
     assert_eq!((job.on_all(&[SECOND], "true"), job.log().len()), ([0; 3], 2));

@@ -14,7 +14,7 @@ use quorumd_supervisor::reporter::Reporter;
 use quorumd_supervisor::retry::retry_unavailable;
 use quorumd_supervisor::{Program, RunEnd, SingleRun};
 use quorumd_support::terminal::print_note;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::listed::ListedRun;
 use super::runs::{CLOCK_DIFFERENCE_MAX, Decision, Guarantee, Moment, Run, Runs, State, Store};
@@ -29,6 +29,8 @@ use crate::session::Session;
 const WAITERS_OF_HOST_MAX: usize = 2;
 /// A new job leaves an older due time to the scheduler that it replaces.
 const FIRST_DELAY_MAX: SignedDuration = SignedDuration::from_mins(15);
+/// How long a start that has failed, or was told to end, tries to take back its record.
+const FORGET_WITHIN: Duration = Duration::from_secs(3);
 /// Pause before the status is requested again, which can be a tenth of a second old.
 const STATUS_PAUSE: Duration = Duration::from_millis(25);
 
@@ -74,6 +76,9 @@ impl Job<'_> {
                 return Ok(SUCCESS);
             }
             Err(failure) => {
+                // The run may have been recorded without a response.
+                let forget = self.key.update(|runs: &mut Runs| runs.forget(hold.token(), started));
+                let _ = timeout(FORGET_WITHIN, forget).await;
                 single.release(hold, None).await;
                 return Err(failure);
             }
@@ -247,12 +252,12 @@ impl Job<'_> {
         let (state, status) = match end {
             RunEnd::Exited(status) => (Some(State::Exited { status }), status),
             RunEnd::Interrupted(status) => (Some(State::Interrupted), status),
-            RunEnd::NotStarted => (None, SUCCESS),
+            RunEnd::NotStarted(status) => (None, status),
         };
         let duration_ms = took.as_millis().try_into().ok();
         let change = |runs: &mut Runs| match state {
             Some(state) => runs.record(Run { state, duration_ms, ..run.clone() }),
-            None => runs.forget(&run),
+            None => runs.forget(run.token, run.started),
         };
 
         // A run without an end counts as interrupted anyway, so nobody must wait for that write.

@@ -45,8 +45,11 @@ impl<'a> ListedRun<'a> {
             }
             RunEnd::Interrupted(_) => (CandidateState::Interrupted, Some("interrupted".into())),
             // The report of the host that runs the job replaces this one.
-            RunEnd::NotStarted => {
+            RunEnd::NotStarted(SUCCESS) => {
                 (CandidateState::Unfit, Some("a condition of its unit is not met".into()))
+            }
+            RunEnd::NotStarted(status) => {
+                (CandidateState::Unfit, Some(format!("it could not be started: status {status}")))
             }
         };
         self.set(state, text.as_deref().unwrap_or_default(), SignedDuration::ZERO);

@@ -86,14 +86,17 @@ impl Runs {
         self.store.is_none() && self.runs.is_empty()
     }
 
-    /// Returns the run after which nothing is left to do for `due`.
+    /// Returns the run after which nothing is left to do for `due`. A run without an end is not
+    /// final even at most once, because its host may still fail to start the program.
     pub(super) fn final_run(
         &self,
         due: Timestamp,
         now: Timestamp,
         guarantee: Guarantee,
     ) -> Option<&Run> {
-        self.latest_run_for(due, now, guarantee).filter(|run| !self.must_repeat(run, guarantee))
+        let is_final =
+            |run: &&Run| run.state != State::Running && !self.must_repeat(run, guarantee);
+        self.latest_run_for(due, now, guarantee).filter(is_final)
     }
 
     pub(super) fn decide(&self, moment: &Moment, guarantee: Guarantee) -> Decision {
@@ -154,7 +157,7 @@ impl Runs {
     }
 
     /// Removes a run that never started, so that its due time is still open, even at most once.
-    pub(super) fn forget(&mut self, run: &Run) {
-        self.runs.retain(|it| (it.token, it.started) != (run.token, run.started));
+    pub(super) fn forget(&mut self, token: u64, started: Timestamp) {
+        self.runs.retain(|it| (it.token, it.started, it.state) != (token, started, State::Running));
     }
 }
