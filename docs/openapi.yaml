@@ -2384,6 +2384,7 @@ components:
         does not mean that the caller is the holder. The entry stays until it is released or its
         lease ends. Repeat the request while you wait, and use the token of the last response: after
         a restart of the voters, the entry becomes the holder only through such a repetition.
+        Without one, it is removed 10 s after its turn has come.
         A request that fails or is interrupted can remove a waiting entry, and the next one then
         enters at the end of the queue.
       schema: {type: boolean}
@@ -3254,7 +3255,7 @@ components:
         The state of a lease.
 
         - `active`: The lease is valid.
-        - `at_risk`: The lease is valid, but its renewal is overdue.
+        - `at_risk`: The lease is valid, but its renewal is overdue, or an operator has taken it over.
         - `error`: The stream ends for another reason, such as a stop of the daemon. The lease continues, unless it is bound to this connection.
         - `lost`: The holder must not rely on the lease any more. This is the last message.
       enum: ["active","at_risk","error","lost"]
@@ -3527,11 +3528,12 @@ components:
       - {"reason":"the lease could not be confirmed in time","state":"lost"}
       - {"applied":"no","code":"lock_held","detail":"another caller is the holder","holders":[{"info":"backup of db1","lease":"1f","mode":"exclusive","node":"n1","pid":4711,"token":57,"uid":1000}],"state":"error","status":409,"title":"Held by others"}
       oneOf:
-      - description: "The caller is still the holder, but the renewal of its lease is overdue."
+      - description: "The caller is still the holder, but the renewal of its lease is overdue, or an operator has taken the lease over."
         properties:
           lease: {"$ref":"#/components/schemas/HexId","description":"The id of the lease."}
           reason: {"description":"The reason why the lease is at risk.","type":"string"}
           state: {"const":"at_risk","type":"string"}
+          taken_over: {"description":"True if an operator has taken the lease over, so that `valid_for_ms` is final. `reason` names the user.","type":"boolean"}
           token: {"description":"The fencing token of the queue entry.","format":"int64","type":"integer"}
           valid_for_ms: {"description":"Time in milliseconds, from this message on, during which the caller may rely on being the holder.","format":"int64","type":"integer"}
         required: ["state","token","lease","valid_for_ms"]

@@ -3,6 +3,7 @@
 //! A held lock does not depend on its connection. When the connection breaks, the client requests
 //! the same queue entry again. Until the daemon responds, the last confirmation remains valid.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,7 +48,8 @@ impl Loss {
 /// The state of a held lock or leadership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// Held, but a confirmation is overdue. Nobody else can hold before `valid_until`.
+    /// Held, but a confirmation is overdue, or an operator has [taken over](Hold::takeover). Nobody
+    /// else can hold before `valid_until`.
     AtRisk {
         /// The reason that the daemon gave.
         reason: String,
@@ -121,6 +123,7 @@ pub struct Hold {
     token: u64,
     lease: OwnLease,
     state: watch::Receiver<HoldState>,
+    takeover: Arc<OnceLock<String>>,
 }
 
 impl Client {
@@ -148,10 +151,16 @@ impl Hold {
         let (sender, state) = watch::channel(HoldState { condition: Condition::Held, valid_until });
         lease.stop_renewer();
         let lease_handle = lease.lease().clone();
-        let follower =
-            Follower { client: client.clone(), token, lease: lease_handle, state: sender };
+        let takeover = Arc::<OnceLock<String>>::default();
+        let follower = Follower {
+            client: client.clone(),
+            token,
+            lease: lease_handle,
+            state: sender,
+            takeover: takeover.clone(),
+        };
         tokio::spawn(follower.run(place));
-        Self { client, name, token, lease, state }
+        Self { client, name, token, lease, state, takeover }
     }
 
     /// Returns the fencing token, which is greater for every later holder. Send it with each
@@ -185,6 +194,12 @@ impl Hold {
     /// Returns until when nobody else can hold: see [`HoldState::valid_until`].
     pub fn valid_until(&self) -> BootInstant {
         self.state.borrow().valid_until
+    }
+
+    /// Returns a sentence that says who has taken the lock over, once the daemon has reported that.
+    /// The lock is then held until [`valid_until`](Self::valid_until), but no longer renewed.
+    pub fn takeover(&self) -> Option<&str> {
+        self.takeover.get().map(String::as_str)
     }
 
     /// Stops renewing the lease, without releasing the lock.
@@ -255,6 +270,7 @@ struct Follower {
     token: u64,
     lease: Lease,
     state: watch::Sender<HoldState>,
+    takeover: Arc<OnceLock<String>>,
 }
 
 impl Follower {
@@ -264,7 +280,10 @@ impl Follower {
         let loss = tokio::select! {
             loss = self.follow_place(place) => loss,
             loss = self.follow_lease(first_pause) => loss,
-            () = self.passes(Duration::ZERO) => Loss::Expired,
+            () = self.passes(Duration::ZERO) => match self.takeover.get() {
+                Some(takeover) => Loss::Reported { reason: takeover.clone() },
+                None => Loss::Expired,
+            },
             () = self.state.closed() => return,
         };
         self.state.send_modify(|state| state.condition = Condition::Lost(loss.clone()));
@@ -340,8 +359,12 @@ impl Follower {
                 PlaceMessage::Held { .. } | PlaceMessage::Leader { .. } => {
                     self.set_condition(Condition::Held);
                 }
-                PlaceMessage::AtRisk { reason, .. } => {
-                    self.set_condition(Condition::AtRisk { reason: reason.unwrap_or_default() });
+                PlaceMessage::AtRisk { reason, taken_over, .. } => {
+                    let reason = reason.unwrap_or_default();
+                    if taken_over {
+                        self.takeover.get_or_init(|| reason.clone());
+                    }
+                    self.set_condition(Condition::AtRisk { reason });
                 }
                 PlaceMessage::Lost { reason } => return Some(Loss::Reported { reason }),
                 PlaceMessage::Waiting { .. } => {

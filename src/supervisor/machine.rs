@@ -81,6 +81,8 @@ pub enum Cause {
     Signal,
     /// The supervisor that started the work has ended.
     SupervisorEnded,
+    /// The lease is ending after a takeover. The text says who has requested that.
+    TakenOver(String),
     /// See [`Event::Yield`].
     Yield(String),
 }
@@ -91,7 +93,7 @@ impl fmt::Display for Cause {
             Self::LeaseEnding => ServiceView::RENEWED_LATE,
             Self::Signal => "quorumctl was asked to stop",
             Self::SupervisorEnded => "quorumctl has ended",
-            Self::Yield(reason) => reason,
+            Self::TakenOver(reason) | Self::Yield(reason) => reason,
         })
     }
 }

@@ -148,11 +148,15 @@ impl<'a> Runner<'a> {
                             self.record_hold(hold, work.kind());
                         }
                     }
-                    Action::Report(state) => self.reporter.print_note(&change_line(&state)),
+                    Action::Report(state) => self.reporter.print_note(&change_line(&state, hold)),
                     Action::Forward(signal) => work.forward(signal)?,
                     Action::Terminate(cause) => {
+                        let cause = match (cause, hold.takeover()) {
+                            (Cause::LeaseEnding, Some(by)) => Cause::TakenOver(by.to_owned()),
+                            (cause, _) => cause,
+                        };
                         self.listing.set(CandidateState::Stopping, &cause.to_string());
-                        if matches!(cause, Cause::LeaseEnding) {
+                        if matches!(cause, Cause::LeaseEnding | Cause::TakenOver(_)) {
                             self.reporter.warn_journal(&cause.to_string());
                         }
                         work.terminate(cause)?;
@@ -258,10 +262,13 @@ pub(super) async fn revoke(client: &Client, lease: HexId, cause: Option<&StopCau
     let _ = timeout(RELEASE_WITHIN, client.revoke_lease_for(lease, cause, &retrying)).await;
 }
 
-fn change_line(state: &HoldState) -> String {
+fn change_line(state: &HoldState, hold: &Hold) -> String {
+    let left = state.valid_until.remaining().as_millis();
     match &state.condition {
+        Condition::AtRisk { reason } if hold.takeover() == Some(reason) => {
+            format!("{reason}, so the work must end within {left} ms")
+        }
         Condition::AtRisk { reason } => {
-            let left = state.valid_until.remaining().as_millis();
             format!("at risk, no other caller can take over for {left} ms: {reason}")
         }
         Condition::Held => "no longer at risk".to_owned(),

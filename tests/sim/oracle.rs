@@ -9,7 +9,7 @@ use quorumd_base::{Index, LeaseId, NodeId, Term, Token};
 use quorumd_engine::raft::{Body, Entry, Membership, Payload, Raft, Role};
 use quorumd_engine::replica::Published;
 use quorumd_engine::state::StateMachine;
-use quorumd_engine::state::{Applied, LeaseChange};
+use quorumd_engine::state::{Applied, Command, LeaseChange};
 use quorumd_engine::storage::LogBatch;
 use quorumd_engine::wire::PeerMessage;
 
@@ -30,6 +30,7 @@ use crate::invariants::numbers_fresh::NumbersFresh;
 use crate::invariants::order::Order;
 use crate::invariants::progress_true;
 use crate::invariants::read_confirmed::ReadConfirmed;
+use crate::invariants::restart_covers::RestartCovers;
 use crate::invariants::rollback_safe::RollbackSafe;
 use crate::invariants::state_agrees::StateAgrees;
 use crate::invariants::steps_exclusive::StepsExclusive;
@@ -68,6 +69,8 @@ pub struct Oracle {
     pub steps: StepsExclusive,
     /// The times by which leases must end.
     pub lease_ends: LeaseEnds,
+    /// The leases that an announced restart may prolong.
+    pub restart_covers: RestartCovers,
     /// The numbers that this cluster and those before it have given out.
     pub numbers: NumbersFresh,
     /// What a lost history has issued, once all volumes have gone back.
@@ -102,13 +105,13 @@ impl Oracle {
     }
 
     /// Applies a committed entry, and checks what it does.
-    fn apply(&mut self, entry: &Entry) -> Option<Applied> {
+    fn apply(&mut self, entry: &Entry) -> Option<(Command, Applied)> {
         let (command, applied) = self.truth.committed(entry)?;
         entry_bounded::check(entry, &applied);
         self.lease_ends.applied(&command.operation, &applied, self.truth.machine());
         self.store.applied(entry, &command, &applied, self.truth.machine());
         self.locks.applied(entry, &command, &applied, self.truth.machine());
-        Some(applied)
+        Some((command, applied))
     }
 
     /// Checks a token with which a caller is told that it holds.
@@ -227,7 +230,8 @@ impl Oracle {
             if self.committed.commits(node, raft.term(), entry) {
                 newly_committed = true;
                 self.configs.committed(entry);
-                if let Some(applied) = self.apply(entry) {
+                if let Some((command, applied)) = self.apply(entry) {
+                    self.restart_covers.applied(&command, &applied, self.truth.machine());
                     self.numbers.applied(&applied, self.truth.machine());
                     if let Some(rollback) = &mut self.rollback {
                         rollback.applied(&applied, self.truth.machine());

@@ -6,6 +6,7 @@ use quorumd_engine::state::{Bind, NewLease, Operation};
 
 use crate::cluster::{Cluster, SimEvent};
 use crate::failover::STEP;
+use crate::inherited::owner;
 use crate::many;
 use crate::run::{Lean, Plan};
 use crate::workload::read;
@@ -57,7 +58,8 @@ impl Cluster {
         let boot = process.replica.status().boot;
         let election = self.options.raft.election_timeout.times(2);
         let now = host.clock.instant(self.now);
-        let restart = PlannedRestart::new(host.id, boot, election, now);
+        let sidecar = owner(&host.clock, host.boot, None).sidecar;
+        let restart = PlannedRestart::new(host.id, boot, sidecar, election, now);
         process.stopping = Some(Stopping::Announcing(restart));
         self.continue_stop(node);
     }
@@ -68,7 +70,8 @@ impl Cluster {
         let host = &mut self.nodes[node];
         let boot = host.boot;
         let process = host.process.as_mut().expect("the process runs");
-        let now = host.clock.instant(self.now);
+        let moment = host.clock.moment(self.now);
+        let now = moment.instant;
 
         let mut after = PlannedRestart::STEP_EVERY.as_micros();
         match &mut process.stopping {
@@ -77,7 +80,8 @@ impl Cluster {
             Some(_) if self.faults.is_stopped => return self.stop(node),
             Some(_) if host.paused => {}
             Some(Stopping::Announcing(restart)) => {
-                let step = restart.step(&read(&process.view), &process.polls, || is_isolated, now);
+                let step =
+                    restart.step(&read(&process.view), &process.polls, || is_isolated, moment);
                 match step {
                     RestartStep::Announce(operation) => {
                         self.submit_unobserved(node, *operation, now + PATIENCE)

@@ -221,7 +221,7 @@ impl Cluster {
         let action = process.locks.decide(&mut open.request, &read(&process.view), now);
         match action {
             TimedAction::Grant(token, until) => self.timed_granted(caller, token, until),
-            TimedAction::NotHeld | TimedAction::Outdated | TimedAction::TakenOver => {
+            TimedAction::NotHeld | TimedAction::Outdated | TimedAction::TakenOver(_) => {
                 self.give_up_timed(caller)
             }
             TimedAction::Refuse => {

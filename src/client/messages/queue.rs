@@ -202,7 +202,7 @@ impl LeasesAnswer {
 pub enum LeaseState {
     /// The lease is valid.
     Active,
-    /// The lease is valid, but its renewal is overdue.
+    /// The lease is valid, but its renewal is overdue, or an operator has taken it over.
     AtRisk,
     /// The stream ends for another reason, such as a stop of the daemon. The lease continues,
     /// unless it is bound to this connection.
@@ -438,7 +438,8 @@ impl Place {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(tag = "state", rename_all = "snake_case")]
 pub enum PlaceMessage {
-    /// The caller is still the holder, but the renewal of its lease is overdue.
+    /// The caller is still the holder, but the renewal of its lease is overdue, or an operator has
+    /// taken the lease over.
     AtRisk {
         /// The fencing token of the queue entry.
         token: u64,
@@ -450,6 +451,10 @@ pub enum PlaceMessage {
         /// The reason why the lease is at risk.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<String>,
+        /// True if an operator has taken the lease over, so that `valid_for_ms` is final. `reason`
+        /// names the user.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        taken_over: bool,
     },
     /// The stream ends for this reason. This is the last message. A caller under an existing lease
     /// may still be the holder, for example if the daemon stops.

@@ -205,7 +205,7 @@ impl Replica {
         if let Some(id) = new_lease {
             let lease = view.machine.lease(id).expect("a new lease is alive after its entry");
             if lease.bind == Bind::Restart {
-                self.restart_announced(view, received, now);
+                self.restart_announced(view, id, received, now);
             } else {
                 view.promises.keep(lease, received);
                 view.claims.note_sent(id, received);

@@ -63,6 +63,7 @@ impl Operation {
             Self::Acquire(_)
             | Self::AcquireTimed { .. }
             | Self::AdoptLeases { .. }
+            | Self::AnnounceRestart { .. }
             | Self::BindLease { .. }
             | Self::CancelWait { .. }
             | Self::Claim(_)
@@ -110,7 +111,9 @@ impl Operation {
             | Self::TakeOverEntry { queue, token, .. }
             | Self::Withdraw { queue, token } => LeaseUse::Leave(queue, *token),
             Self::Claim(_) => LeaseUse::Claim,
-            Self::GrantChosenLease { .. } | Self::GrantLease(_) => LeaseUse::Grant,
+            Self::AnnounceRestart { .. } | Self::GrantChosenLease { .. } | Self::GrantLease(_) => {
+                LeaseUse::Grant
+            }
             Self::Lead(candidacy) => LeaseUse::Lead(candidacy),
             Self::Put { key, lease: Some(lease), .. } => LeaseUse::Attach(key, *lease),
             Self::RevokeIdle { leases, .. }

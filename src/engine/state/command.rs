@@ -1,5 +1,7 @@
 //! Defines the commands that a log entry can carry.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorumd_base::{
     Boot, Epoch, KeyRange, LeaseId, NodeId, RequestId, Revision, Sequence, Span, Term, Token,
@@ -96,6 +98,14 @@ pub enum Operation {
     AdoptLeases {
         /// The leases to continue.
         leases: Vec<LeaseId>,
+    },
+    /// Keep leases of the request's node from expiring during its restart: see `restart.rs`. Format
+    /// 10.
+    AnnounceRestart {
+        /// The leases. Those that no longer exist or were taken over are skipped.
+        leases: BTreeSet<LeaseId>,
+        /// The daemon, and the time on its clocks after which no holder relies on the announcement.
+        owner: Box<Owner>,
     },
     /// Change nothing, but tell the voters' journals of an administrator's action. Format 6.
     Audit {
@@ -552,8 +562,8 @@ pub enum Bind {
     None,
     /// The daemon, as long as the process lives.
     Process,
-    /// Nobody. With this lease a daemon announces that it stops: until it expires, the short leases
-    /// of that node do not. Needs format 2.
+    /// Nobody. With this lease a daemon announces that it stops: until it expires, the leases that
+    /// it covers do not. Needs format 2.
     Restart,
 }
 

@@ -282,6 +282,7 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         let hash = hash.tag(20).word(bounds.length.as_micros());
         bounds.processes.iter().fold(hash, |hash, it| hash.tag(21).bytes(it.as_bytes()))
     });
+    let hash = lease.covered.iter().fold(hash, |hash, id| hash.tag(22).word(id.get()));
     match &lease.process {
         Some(process) => hash.bytes(process.as_bytes()).end(),
         None => hash.end(),

@@ -50,6 +50,7 @@ pub(super) fn fingerprint(command: &Command) -> u32 {
         // These never carry an idempotency key.
         Operation::AbortRestore { .. }
         | Operation::AdoptLeases { .. }
+        | Operation::AnnounceRestart { .. }
         | Operation::Audit { .. }
         | Operation::BeginRestore { .. }
         | Operation::BeginRestoreAt { .. }

@@ -53,20 +53,6 @@ impl Bind {
 }
 
 impl Lease {
-    /// Returns true if an announced restart of its node prolongs this lease.
-    pub fn waits_for_restart(&self) -> bool {
-        match self.kind() {
-            // However long the lease of a candidate is, little of it is left at the end of a step.
-            LeaseKind::Candidate => true,
-            LeaseKind::Plain | LeaseKind::Process | LeaseKind::StandbyMarker => {
-                self.ttl < limits::RESTART_TTL
-            }
-            LeaseKind::Connection | LeaseKind::Host | LeaseKind::Restart | LeaseKind::Timed => {
-                false
-            }
-        }
-    }
-
     /// Returns true if the lease holds or waits for something. etcd's clients make their locks and
     /// elections from ordinary keys, which end with the id of the lease.
     pub fn is_in_queue(&self) -> bool {
@@ -252,11 +238,7 @@ impl StateMachine {
         mutant!(RestartEndsLeases, let waits = None);
         waits.into_iter().flat_map(move |lease| {
             let of_node = (lease.node, LeaseId(0))..=(lease.node, LeaseId(u64::MAX));
-            // No deadline was reported for a lease of a later boot, unless that boot has adopted
-            // it.
-            let is_covered = move |restart: &LeaseId| {
-                lease.boot <= self.leases.map[restart].boot || lease.bind == Bind::Process
-            };
+            let is_covered = move |restart: &LeaseId| self.leases.map[restart].covers(lease);
             self.leases.restarts.range(of_node).map(|&(_, id)| id).filter(is_covered)
         })
     }
@@ -628,6 +610,7 @@ fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
         last_claim: None,
         owner: None,
         bounds: None,
+        covered: BTreeSet::new(),
         process: if new.bind == Bind::Process { new.process.clone() } else { None },
         keys: BTreeSet::new(),
     }

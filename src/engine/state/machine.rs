@@ -240,6 +240,9 @@ impl StateMachine {
                 self.acquire_timed(command, acquire, owner.as_deref(), out)
             }
             Operation::AdoptLeases { leases } => self.adopt(request, leases, out),
+            Operation::AnnounceRestart { leases, owner } => {
+                self.announce_restart(request, leases, owner, out)
+            }
             Operation::Audit { .. } => Outcome::Done { revision: self.revision },
             Operation::BeginRestore { id } => self.begin_restore(*id, self.restore_revision()),
             Operation::BeginRestoreAt { id, revision } => self.begin_restore(*id, *revision),

@@ -71,6 +71,7 @@ mod machine;
 mod outcome;
 mod queue;
 mod records;
+mod restart;
 mod restore;
 #[cfg(test)]
 mod restore_test;

@@ -58,12 +58,15 @@ pub struct Lease {
     pub idempotency: Option<IdempotencyKey>,
     /// The last claim of a timed lock. Format 6.
     pub last_claim: Option<LastClaim>,
-    /// What is true of all grants to a candidate, or of a timed lock. Format 7.
+    /// What is true of all grants to a candidate, or of a timed lock. Format 7. From format 10 on,
+    /// also when the announcement of a restart is over.
     pub owner: Option<Box<Owner>>,
     /// Who has taken the lease over, after which it gets no more time. Format 9.
     pub taken_over_by: Option<TakenOverBy>,
     /// What is true of the steps of a candidate on a member's host. Format 9.
     pub bounds: Option<Box<super::StepBounds>>,
+    /// The leases that the announcement of a restart prolongs. Format 10.
+    pub covered: BTreeSet<LeaseId>,
     /// Identifies the process of a `Bind::Process` lease to the host. Without it the lease ends
     /// with the boot of the node, as if it were bound to a connection. With `Bind::None`, it
     /// identifies a [candidate](Self::candidate).

@@ -215,6 +215,7 @@ pub(super) fn lease_row(lease: &Lease) -> Row {
         last_claim: lease.last_claim,
         owner: lease.owner.clone(),
         bounds: lease.bounds.clone(),
+        covered: lease.covered.clone(),
         process: lease.process.clone(),
     })
 }

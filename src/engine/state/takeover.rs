@@ -1,12 +1,12 @@
 //! Marks the leases that an operator takes over. Format 9.
 //!
 //! The holder may still be working, so the mark ends nothing. It only keeps the lease from getting
-//! more time: no entry starts the lease again, and no daemon sends a keepalive for it
-//! (`replica/leases/keepalives.rs`). The lease then ends like any other: it expires, its grants are
-//! over, its process exits, or its holder releases it.
+//! more time: no entry starts the lease again, no later announcement of a restart covers it, and no
+//! daemon sends a keepalive for it (`replica/leases/keepalives.rs`). The lease then ends like any
+//! other: it expires, its grants are over, its process exits, or its holder releases it.
 //!
-//! Nobody reports the mark as a loss, because clients respond to a loss by revoking their lease,
-//! without waiting for their work.
+//! A holder is told of the mark as a risk, and not as a loss, because clients respond to a loss by
+//! revoking their lease, without waiting for their work.
 
 use std::collections::BTreeSet;
 

@@ -171,6 +171,7 @@ one_of! {
         71 Requeue { 1 queue, 2 lease, 3 mode },
         72 TakeOverEntry { 1 queue, 2 token, 3 by },
         73 TakeOverLeases { 1 leases: 0..=limits::LEASES_MAX, 2 by, 3 spares_queues },
+        80 AnnounceRestart { 1 leases: 0..=limits::LEASES_MAX, 2 owner },
     }
     Condition, absent None { 1 Absent {}, 2 ModRevision(0) }
     Selection {
@@ -381,7 +382,7 @@ fn check_txn(txn: Txn) -> Result<Txn, WireError> {
     if depth(&txn) > limits::TXN_DEPTH_MAX {
         return Err(WireError::Malformed("too many nested transactions"));
     }
-    let limit = limits::TXN_OPERATIONS_MAX;
+    let limit = limits::TXN_NESTED_OPERATIONS_MAX;
     match txn.then.iter().map(size).sum::<usize>().max(txn.or_else.iter().map(size).sum()) > limit {
         true => Err(WireError::TooLong { limit }),
         false => Ok(txn),

@@ -232,6 +232,7 @@ message! {
         15 owner,
         17 taken_over_by,
         20 bounds,
+        22 covered: 0..=limits::LEASES_MAX,
         _ keys,
     }
     TakenOverBy { 1 node, 2 uid }

@@ -433,6 +433,7 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
                 last_claim: None,
                 owner: None,
                 bounds: None,
+                covered: BTreeSet::new(),
                 process: None,
                 keys: BTreeSet::new(),
             };

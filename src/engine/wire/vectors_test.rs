@@ -132,6 +132,7 @@ fn generated() -> String {
     recoveries(&mut line);
     rises(&mut line);
     takeovers(&mut line);
+    restarts(&mut line);
     lines
 }
 
@@ -487,6 +488,27 @@ fn takeovers(line: &mut impl FnMut(&str, &[u8])) {
     }
 
     lease.taken_over_by = Some(TakenOverBy { node: quorumd_base::NodeId(2), uid: 5 });
+    let key = encode_row_key(&RowKey::Lease(lease.id));
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
+}
+
+fn restarts(line: &mut impl FnMut(&str, &[u8])) {
+    use crate::replica::tests::cluster::lease_record;
+    use crate::state::{ClockReading, Owner, Sidecar};
+
+    let mut lease = lease_record(3, limits::RESTART_TTL, Bind::Restart, None);
+    lease.covered = [LeaseId(4), LeaseId(5)].into();
+    let owner = Box::new(Owner {
+        sidecar: Sidecar { kernel: 1, start: 2 },
+        number: None,
+        process: None,
+        deadline: Some(ClockReading { raw_us: 6, slewed_us: 7 }),
+    });
+    lease.owner = Some(owner.clone());
+
+    let operation = Operation::AnnounceRestart { leases: lease.covered.clone(), owner };
+    let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
+    line("command-v1", &encode_command(&command));
     let key = encode_row_key(&RowKey::Lease(lease.id));
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
 }

@@ -40,6 +40,7 @@ use crate::node::{
     self, BootstrapOutcome, BootstrapRefusal, Node, NodeStatus, Starting, Topic, sleep_at_most,
 };
 use crate::pki::LiveTls;
+use crate::sidecar::inherited::this_sidecar;
 use crate::{peer, telemetry};
 
 /// Maximum number of runtime threads. They only carry the bytes of callers and peers, because the
@@ -344,7 +345,7 @@ async fn serve_until_stopped(
 /// Protects the leases of this host, finishes the current requests, and stops the node.
 async fn stop_in_order(node: &Node, config: &Config, stop_server: impl Future<Output = ()>) {
     let election = config.election_timeout.times(2);
-    let stop_reason = node.announce_restart(election).await;
+    let stop_reason = node.announce_restart(this_sidecar(), election).await;
     let deadline = Instant::now() + config.shutdown_grace.as_duration();
 
     // This does nothing until it is polled, so callers are served as usual during the transfer.

@@ -138,6 +138,24 @@ fn short_lease_outlasts_a_planned_restart() {
     assert_eq!(place(), before);
 }
 
+/// Each start of the only voter counts all leases anew, including the last announcement.
+#[test]
+#[ignore = "slow"]
+fn restarts_of_the_only_voter_do_not_keep_a_dead_holder() {
+    let mut cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
+    let granted = post(cluster.socket(0), "/v1/leases", r#"{"ttl":"3s"}"#).expect(201).json();
+    let lease = format!("/v1/leases/{}", granted["lease"].as_str().unwrap());
+
+    // Each boot runs for longer than the lease lasts, but less than an announcement does.
+    let has_ended = (0..4).any(|_| {
+        assert_eq!(cluster.nodes[0].stop().code(), Some(0));
+        cluster.restart_node(0);
+        wait_for(Duration::from_secs(4), "the time to live passes");
+        get(cluster.socket(0), &lease).status == 404
+    });
+    assert!(has_ended);
+}
+
 /// The majority is away for several election timeouts, but returns before the lease is at risk.
 #[test]
 fn planned_restart_waits_for_a_slow_cluster_while_the_lease_is_valid() {

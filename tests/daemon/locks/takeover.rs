@@ -130,8 +130,9 @@ fn the_exit_of_a_watched_process_ends_the_wait() {
     }
     let cluster = single_node();
     let node = &cluster.nodes[0];
-    for (path, command) in [("locks", "lock x --release"), ("lead", "elect x --resign")] {
-        let (holder, granted) = caller(node, &format!("/v1/{path}/x?for=1h&pid=$$"));
+    for (path, command) in [("locks/x?", "lock x --release"), ("lead/x?id=a&", "elect x --resign")]
+    {
+        let (holder, granted) = caller(node, &format!("/v1/{path}for=1h&pid=$$"));
         assert_eq!(granted["watches_pid"], true, "{granted}");
 
         let mut takeover = begin(node, &format!("{command} {}", granted["token"]));
@@ -153,7 +154,53 @@ fn the_library_keeps_its_lock_until_its_deadline_and_its_other_locks_for_longer(
     let mut takeover = begin(node, &format!("lock taken --release {}", taken.token()));
     assert!(takeover.until_ended().success());
     assert_eq!(taken.valid_until().remaining(), Duration::ZERO);
+    assert_eq!(Some(runtime.block_on(taken.lost()).reason()), taken.takeover());
     assert_eq!(node.get("/v1/locks/other").json()["holders"][0]["token"], other.token());
+}
+
+#[test]
+fn a_holder_is_told_at_once_who_has_taken_over_and_keeps_its_time() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    let lease = grant_lease(node, "1h");
+    let (body, accept) = (json!({"lease": lease}).to_string(), ("Accept", "application/x-ndjson"));
+    let lock = Stream::open(&node.socket, "POST /v1/locks/x", &[accept], body.as_bytes());
+    let token = lock.until("state", "held").1["token"].take();
+    let events = Stream::open(&node.socket, &format!("GET /v1/leases/{lease}/events"), &[], b"");
+    events.until("state", "active");
+
+    let _takeover = begin(node, &format!("lock x --release {token}"));
+    let uid = node.get(&format!("/v1/leases/{lease}")).json()["uid"].take();
+    let who = format!("an operator has taken this lease over (user {uid} on ");
+    let [of_lock, of_lease] = [lock, events].map(|stream| stream.until("state", "at_risk").1);
+    assert_eq!(of_lock["taken_over"], true, "{of_lock}");
+    for message in [of_lock, of_lease] {
+        assert!(message["reason"].to_string().contains(&who), "{message}");
+        assert!(message["valid_for_ms"].as_u64() > Some(3_000_000), "{message}");
+    }
+    let refusal = post(&node.socket, &format!("/v1/leases/{lease}/keepalive"), "").expect(503);
+    assert!(refusal.text().contains(&who), "{}", refusal.text());
+}
+
+#[test]
+fn a_supervisor_says_who_has_taken_over() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    let (notes, runs) = (node.home.join("notes"), node.home.join("runs"));
+    let mut supervisor = quorumctl(&node.socket);
+    supervisor.args(["lock", "x", "--ttl", "1h", "--", "sh", "-c", r#": >"$0"; exec sleep 600"#]);
+    supervisor.arg(&runs).stderr(File::create(&notes).unwrap());
+    let _supervisor = Process::spawn(&mut supervisor);
+    wait_until("the work runs", || runs.exists().then_some(()));
+
+    let token = node.get("/v1/locks/x").json()["holders"][0]["token"].take();
+    let _takeover = begin(node, &format!("lock x --release {token}"));
+    wait_until("the supervisor names the operator", || {
+        fs::read_to_string(&notes)
+            .unwrap()
+            .contains("has taken this lease over (user ")
+            .then_some(())
+    });
 }
 
 #[test]

@@ -31,7 +31,7 @@
 //! | K7 | after the faults the cluster heals and serves every request | `run.rs` |
 //! | K8 | in a format that is only replayed, nothing but its raise is written | `store_model` |
 //! | L1 | a lease does not end before its time | `holder_exclusive` |
-//! | L2 | a lease that nobody keeps alive ends in time | `lease_ends`, `run.rs` |
+//! | L2 | a lease that nobody keeps alive ends in time | `lease_ends`, `restart_covers`, `run.rs` |
 //! | L3 | a deposed leader ends no lease | `lock_order` |
 //! | L5 | a lock has no more holders than slots, and tokens increase | `lock_order` |
 //! | L6 | a promised lease excludes other holders | `holder_exclusive`, `read_confirmed` |
@@ -56,7 +56,7 @@
 //! | | a backup is restored as a whole, or changes nothing | `restorer.rs`, `store_model` |
 //! | | all founders learn the same cluster | `lives.rs` |
 //! | | no epoch, lease id, revision or token is given out twice | `numbers_fresh` |
-//! | | after a rollback of all volumes, new holders have greater tokens | `rollback_safe` |
+//! | | after a rollback of the volumes, new holders have greater tokens | `rollback_safe` |
 //! | | a watch that has seen lost revisions is refused | `rollbacks.rs` |
 //! | | a start shows what was known to be committed, or shown before a clean stop | `node.rs` |
 //! | | a watcher that has read everything is not too slow | `watch_complete` |
@@ -87,6 +87,7 @@ pub mod one_process;
 pub mod order;
 pub mod progress_true;
 pub mod read_confirmed;
+pub mod restart_covers;
 pub mod rollback_safe;
 pub mod state_agrees;
 pub mod steps_exclusive;

@@ -84,6 +84,14 @@ impl ExpiryTable {
         self.departed.remove(&lease);
     }
 
+    /// Looks again at the leases that may have waited for an announced restart, if that ends early.
+    /// Call this before [`end`](Self::end).
+    pub(crate) fn restart_ended(&mut self, times: &RenewalTimes, announcement: LeaseId) {
+        if self.timers.contains_key(&announcement) {
+            self.reschedule(times, &Vec::from_iter(self.timers.keys().copied()));
+        }
+    }
+
     /// Sets the host leases of all hosts that are not members now.
     pub(crate) fn set_departed(&mut self, hosts: BTreeSet<LeaseId>, now: Instant) {
         // These leases may end earlier than before, so check them at once.

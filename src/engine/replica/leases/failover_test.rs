@@ -113,8 +113,8 @@ fn announced_restart_prolongs_only_the_short_leases_of_its_node() {
     cluster.advance(Span::from_secs(7));
     let (own, other) =
         (cluster.grant(leader, TTL, Bind::None), cluster.grant(WITNESS, TTL, Bind::None));
-    let notice = cluster.replicas[&leader].view().restart_notice(leader, cluster.now).unwrap();
-    cluster.submit(leader, notice.operation, TTL);
+    let announcement = cluster.announcement(leader).unwrap();
+    cluster.submit(leader, announcement, TTL);
     cluster.settle();
     assert_eq!(cluster.promise(leader, own).unwrap().valid_for, Span::from_millis(9_375));
     cluster.isolate(leader);
@@ -127,8 +127,8 @@ fn announced_restart_prolongs_only_the_short_leases_of_its_node() {
 fn next_leader_does_not_prolong_an_announced_restart() {
     let (mut cluster, leader) = elected();
     let lease = cluster.grant(leader, TTL, Bind::None);
-    let notice = cluster.replicas[&leader].view().restart_notice(leader, cluster.now).unwrap();
-    cluster.submit(leader, notice.operation, TTL);
+    let announcement = cluster.announcement(leader).unwrap();
+    cluster.submit(leader, announcement, TTL);
     cluster.advance(TTL);
     cluster.submit(leader, put("k", "v"), TTL);
     cluster.settle();
@@ -140,8 +140,8 @@ fn next_leader_does_not_prolong_an_announced_restart() {
 fn expiry_that_was_decided_before_the_announcement_is_void() {
     let (mut cluster, leader) = elected();
     let lease = cluster.grant(leader, TTL, Bind::None);
-    let notice = cluster.replicas[&leader].view().restart_notice(leader, cluster.now).unwrap();
-    cluster.submit(leader, notice.operation, TTL);
+    let announcement = cluster.announcement(leader).unwrap();
+    cluster.submit(leader, announcement, TTL);
     let term = cluster.replicas[&leader].raft().term();
     cluster.submit(leader, Operation::ExpireLeases { term, leases: vec![(lease, 1)] }, TTL);
     assert_ends_after(&mut cluster, lease, limits::RESTART_TTL);
@@ -351,8 +351,8 @@ fn lease_that_the_next_boot_loses_outlasts_the_announced_restart() {
     let host = third(leader);
     let lease = cluster.grant(host, TTL, Bind::Process);
     cluster.submit(host, Operation::BindLease { lease, process: "holder".into() }, TTL);
-    let notice = cluster.replicas[&host].view().restart_notice(host, cluster.now).unwrap();
-    cluster.submit(host, notice.operation, TTL);
+    let announcement = cluster.announcement(host).unwrap();
+    cluster.submit(host, announcement, TTL);
     cluster.settle();
 
     cluster.restart(host);

@@ -20,6 +20,8 @@ mod age_pages;
 #[cfg(test)]
 mod age_pages_test;
 pub(super) mod agents;
+#[cfg(test)]
+mod announcement_test;
 pub(super) mod elections;
 pub(super) mod ends;
 pub(super) mod entries;
@@ -147,6 +149,9 @@ impl Replica {
                     let timed = self.leases.times.get(id).copied();
                     if timed.is_some_and(|timed| timed.bind == Bind::Restart) {
                         self.revoke_run_out(view, view.promises.lost());
+                        if let Some(expiry) = &mut self.expiry {
+                            expiry.restart_ended(&self.leases.times, id);
+                        }
                     }
 
                     let parent = timed.and_then(|timed| timed.parent);
@@ -170,6 +175,9 @@ impl Replica {
         for lease in applied.affected.iter().filter_map(|&id| view.machine.lease(id)) {
             self.leases.entries.note(lease.id, lease.parent, index, Effect::Changed);
             self.keepalives.lease_changed(lease);
+            if lease.is_taken_over() {
+                self.published.promises.push(lease.id);
+            }
         }
         self.published.leases.extend(applied.leases.iter().copied());
     }

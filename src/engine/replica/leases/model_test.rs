@@ -29,8 +29,8 @@ use super::keepalives::{Keepalives, SenderState};
 use super::renewal_times::{RenewalTimes, ReportedTimes};
 use crate::replica::{PromiseState, Promises, Ticket};
 use crate::state::{
-    Acquire, Bind, Command, Holder, LeaseChange, Mode, NewLease, Operation, QueueKind, QueueName,
-    StateMachine, WaitPolicy,
+    Acquire, Bind, Command, Holder, LeaseChange, Mode, NewLease, Operation, Owner, QueueKind,
+    QueueName, Sidecar, StateMachine, WaitPolicy,
 };
 use crate::wire::{KeepaliveAnswer, KeepaliveRequest};
 
@@ -293,7 +293,10 @@ impl Entry {
             }
             Request::ForcedRevoke => Operation::RevokeLeases { leases: with_ttl(TTL), by: Some(0) },
             Request::AnnounceRestart => {
-                Operation::GrantLease(new(limits::RESTART_TTL, Bind::Restart))
+                let sidecar = Sidecar { kernel: 1, start: 1 };
+                let owner = Owner { sidecar, number: None, process: None, deadline: None };
+                let leases = self.lease.into_iter().collect();
+                Operation::AnnounceRestart { leases, owner: Box::new(owner) }
             }
             Request::Adopt => Operation::AdoptLeases { leases: with_ttl(TTL) },
             Request::Unrelated => Operation::RevokeLeases { leases: Vec::new(), by: None },

@@ -1,20 +1,26 @@
 //! Announces that this daemon stops, so that short leases outlast its restart.
 //!
-//! The announcement is a lease that nobody renews (`Bind::Restart`). Until it expires, no leader
-//! ends the short leases of this node, which can therefore guarantee their holders the time of the
+//! The announcement is a lease that nobody renews (`state/restart.rs`). Until it expires, no leader
+//! ends the leases that it names, so this node can guarantee their holders the time of the
 //! announcement. The next start cannot withdraw it, because the holders rely on the extended lease
 //! deadlines.
+//!
+//! No loop of restarts keeps a dead holder, for two reasons:
+//!
+//! - An announcement names only leases that this boot has granted, adopted or renewed.
+//! - A leader that has just started counts each lease anew. So an announcement stores its end on
+//!   this host's clocks, and a later boot ends it once they have passed that time (`ends/`).
 //!
 //! An announcement counts from its submission, so every wait uses it up. [`PlannedRestart`]
 //! therefore repeats it until the holders know of a recent one, the majority is gone, or the time
 //! is up. Every host writes each announcement and its expiry to disk, so a quick stop sends one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, limits, mutant};
+use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, limits, mutant};
 
-use crate::replica::{Promise, PromiseState, Replica, View};
-use crate::state::{Bind, Lease, LeaseKind, NewLease, Operation};
+use crate::replica::{Moment, Promise, PromiseState, Replica, View};
+use crate::state::{Bind, Lease, LeaseKind, NewLease, Operation, Owner, Sidecar};
 
 /// What a daemon does before it stops.
 #[derive(Debug)]
@@ -62,6 +68,7 @@ pub enum StopReason {
 pub struct PlannedRestart {
     node: NodeId,
     boot: Boot,
+    sidecar: Sidecar,
     began: Instant,
     /// How long a healthy cluster may be silent.
     election: Span,
@@ -73,6 +80,9 @@ pub struct PlannedRestart {
     /// When the first announcement since the last acceptance was sent. The time at which it was due
     /// would blame the cluster for a pause of this daemon.
     silent_since: Option<Instant>,
+    /// The leases that needed an announcement at the earliest stop. Waiting for later ones too
+    /// would never end on a busy host.
+    awaited: Option<BTreeSet<LeaseId>>,
 }
 
 impl PlannedRestart {
@@ -80,10 +90,11 @@ impl PlannedRestart {
     pub const STEP_EVERY: Span = Span::from_millis(50);
 
     /// Begins the stop of this boot of `node`. `election` is the time that an election may take.
-    pub fn new(node: NodeId, boot: Boot, election: Span, now: Instant) -> Self {
+    pub fn new(node: NodeId, boot: Boot, sidecar: Sidecar, election: Span, now: Instant) -> Self {
         Self {
             node,
             boot,
+            sidecar,
             began: now,
             election,
             last_announced_at: now,
@@ -91,6 +102,7 @@ impl PlannedRestart {
             accepted: 0,
             first_accepted_at: None,
             silent_since: None,
+            awaited: None,
         }
     }
 
@@ -101,12 +113,13 @@ impl PlannedRestart {
         view: &View,
         polls: &Polls,
         is_isolated: impl FnOnce() -> bool,
-        now: Instant,
+        now: Moment,
     ) -> RestartStep {
-        let Some(notice) = view.restart_notice(self.node, now) else {
+        let Some(notice) = view.restart_notice(self.node, self.sidecar, now) else {
             return RestartStep::Stop(StopReason::Ready);
         };
-        let accepted = self.count_accepted(view);
+        let now = now.instant;
+        let accepted = self.announcements(view).count();
         if accepted > self.accepted {
             self.accepted = accepted;
             self.silent_since = None;
@@ -116,7 +129,10 @@ impl PlannedRestart {
         // Holders that read a stream, or have not polled yet, cannot confirm anything. So each
         // holder gets the time for one poll, whatever has become of the cluster.
         if self.first_accepted_at.is_none_or(|at| now.since(at) >= notice.linger) {
-            if self.accepted > 0 && self.are_holders_informed(view, polls, now) {
+            if self.accepted > 0
+                && self.are_leases_covered(view, now)
+                && self.are_holders_informed(view, polls, now)
+            {
                 return RestartStep::Stop(StopReason::Ready);
             }
             if is_isolated() || self.is_silence_costly(view, now) {
@@ -137,12 +153,20 @@ impl PlannedRestart {
         RestartStep::Announce(Box::new(notice.operation))
     }
 
-    /// Returns how many of this boot's announcements are in force.
-    fn count_accepted(&self, view: &View) -> usize {
-        let own = view.machine.leases().filter(|lease| {
-            lease.bind == Bind::Restart && lease.node == self.node && lease.boot == self.boot
-        });
-        own.count()
+    /// Returns this boot's announcements that are in force.
+    fn announcements<'a>(&self, view: &'a View) -> impl Iterator<Item = &'a Lease> + use<'a> {
+        let own = (Bind::Restart, self.node, self.boot);
+        view.machine.leases().filter(move |lease| (lease.bind, lease.node, lease.boot) == own)
+    }
+
+    /// Returns false if a holder has called only after the announcements so far.
+    fn are_leases_covered(&mut self, view: &View, now: Instant) -> bool {
+        let announcements = Vec::from_iter(self.announcements(view));
+        let leases = Vec::from_iter(view.leases_in_use(self.node, now));
+        let awaited = self.awaited.get_or_insert_with(|| leases.iter().map(|it| it.id).collect());
+
+        let mut leases = leases.into_iter().filter(|lease| awaited.contains(&lease.id));
+        leases.all(|lease| announcements.iter().any(|it| it.covers(lease)))
     }
 
     /// After an acceptance, postpones the next announcement if nobody needs it yet.
@@ -214,24 +238,30 @@ impl Polls {
 
 impl View {
     /// Returns how `node` announces its restart, or `None` if no lease needs that.
-    pub fn restart_notice(&self, node: NodeId, now: Instant) -> Option<RestartNotice> {
-        let longest = match self.short_leases(node, now).map(|lease| lease.ttl).max() {
-            Some(longest) => longest,
-            // Candidates need their entries kept, but have no deadline to fetch.
-            None if self.machine.candidates(node).next().is_some() => Span::ZERO,
-            None => return None,
+    pub fn restart_notice(
+        &self,
+        node: NodeId,
+        sidecar: Sidecar,
+        now: Moment,
+    ) -> Option<RestartNotice> {
+        let leases = self.leases_in_use(node, now.instant).take(limits::LEASES_MAX);
+        let leases: BTreeSet<LeaseId> = leases.map(|lease| lease.id).collect();
+        if leases.is_empty() {
+            return None;
+        }
+
+        let operation = if Feature::ListedRestarts.is_in(self.machine.format()) {
+            let deadline = Some(now.after(limits::RESTART_TTL).into());
+            let owner = Box::new(Owner { sidecar, number: None, process: None, deadline });
+            Operation::AnnounceRestart { leases, owner }
+        } else {
+            Operation::GrantLease(NewLease::of_restart())
         };
-        Some(RestartNotice {
-            operation: Operation::GrantLease(NewLease {
-                ttl: limits::RESTART_TTL,
-                bind: Bind::Restart,
-                pid: None,
-                uid: 0,
-                info: "the daemon restarts".to_owned(),
-                process: None,
-            }),
-            linger: longest.divided_by(LINGER_PART_OF_TTL),
-        })
+
+        // Candidates need their entries kept, but have no deadline to fetch.
+        let longest = self.short_leases(node, now.instant).map(|lease| lease.ttl).max();
+        let linger = longest.unwrap_or_default().divided_by(LINGER_PART_OF_TTL);
+        Some(RestartNotice { operation, linger })
     }
 
     /// Returns true if `node` has short leases and none is at risk. The next start can adopt a
@@ -256,20 +286,41 @@ impl View {
     }
 
     /// Returns the leases of `node` that a restart would cost, and on which somebody relies.
-    fn short_leases(&self, node: NodeId, now: Instant) -> impl Iterator<Item = &Lease> {
+    fn leases_in_use(&self, node: NodeId, now: Instant) -> impl Iterator<Item = &Lease> {
         self.machine.leases().filter(move |lease| {
-            let promise = self.promises.promise(lease.id, now);
-            let has_deadline = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
-            let is_short = lease.waits_for_restart() && lease.kind() != LeaseKind::Candidate;
-            has_deadline && lease.node == node && is_short && !lease.is_taken_over()
+            // A candidate relies on its steps. Any deadline shows that it has called this boot.
+            let is_used = self.promises.promise(lease.id, now).is_some_and(|promise| {
+                promise.state != PromiseState::Lost || lease.kind() == LeaseKind::Candidate
+            });
+            is_used && lease.node == node && lease.waits_for_restart() && !lease.is_taken_over()
         })
+    }
+
+    /// Returns those of these leases whose holders rely on a lease deadline.
+    fn short_leases(&self, node: NodeId, now: Instant) -> impl Iterator<Item = &Lease> {
+        self.leases_in_use(node, now).filter(|lease| lease.kind() != LeaseKind::Candidate)
     }
 }
 
 impl Replica {
-    /// Extends the deadlines of short leases. The announcement was submitted at `since`.
-    pub(crate) fn restart_announced(&mut self, view: &mut View, since: Instant, now: Instant) {
-        let leases: Vec<LeaseId> = view.short_leases(self.node, now).map(|it| it.id).collect();
+    /// Extends the deadlines of the short leases that an announcement covers. The announcement was
+    /// submitted at `since`.
+    pub(crate) fn restart_announced(
+        &mut self,
+        view: &mut View,
+        announcement: LeaseId,
+        since: Instant,
+        now: Instant,
+    ) {
+        let announcement = view.machine.lease(announcement).expect("its entry was just applied");
+
+        // The daemon may have been paused after it chose the end, at which the next boot acts.
+        let end = announcement.owner.as_ref().and_then(|owner| owner.deadline);
+        let since =
+            end.map_or(since, |end| since.min(Moment::from(end).instant - announcement.ttl));
+
+        let covered = view.short_leases(self.node, now).filter(|lease| announcement.covers(lease));
+        let leases: Vec<LeaseId> = covered.map(|lease| lease.id).collect();
         for &lease in &leases {
             view.promises.prolong(lease, since, limits::RESTART_TTL);
         }

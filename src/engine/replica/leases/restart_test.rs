@@ -19,6 +19,8 @@ struct Stop {
     /// From this time on, all messages are lost, but no connection breaks.
     partitioned_at: u64,
     disconnected_at: u64,
+    /// When further holders get leases, which they never poll.
+    grants_at: fn(u64) -> bool,
 }
 
 const HEALTHY: Stop = Stop {
@@ -28,6 +30,7 @@ const HEALTHY: Stop = Stop {
     stalled_at: NEVER,
     partitioned_at: NEVER,
     disconnected_at: NEVER,
+    grants_at: |_| false,
 };
 
 impl Stop {
@@ -50,7 +53,8 @@ impl Stop {
 
         let boot = cluster.replicas[&node].status().boot;
         let began = cluster.now;
-        let mut restart = PlannedRestart::new(node, boot, Span::from_millis(600), began);
+        let (sidecar, election) = (cluster.sidecar(node), Span::from_millis(600));
+        let mut restart = PlannedRestart::new(node, boot, sidecar, election, began);
         let mut polls = Polls::default();
 
         loop {
@@ -58,6 +62,9 @@ impl Stop {
             assert!(millis < 10_000, "the daemon does not stop");
             if millis == self.partitioned_at {
                 cluster.isolate(node);
+            }
+            if (self.grants_at)(millis) {
+                cluster.grant(node, ttl, Bind::None);
             }
 
             let view = cluster.replicas[&node].view();
@@ -67,7 +74,7 @@ impl Stop {
             let step = if (self.is_starved_at)(millis) {
                 RestartStep::Wait
             } else {
-                restart.step(&view, &polls, || millis >= self.disconnected_at, cluster.now)
+                restart.step(&view, &polls, || millis >= self.disconnected_at, cluster.moment())
             };
             drop(view);
 
@@ -107,6 +114,12 @@ fn a_longer_stop_keeps_its_announcement_recent() {
     // This stop takes 1,650 ms.
     let long_lease = Stop { ttl: Span::from_secs(8), ..HEALTHY };
     assert_eq!(long_lease.announcements(), [0, 250, 500, 750, 1_000]);
+}
+
+#[test]
+fn a_stop_announces_once_more_for_leases_that_have_begun_since() {
+    assert_eq!(Stop { grants_at: |millis| millis == 300, ..HEALTHY }.announcements(), [0, 650]);
+    assert_eq!(Stop { grants_at: |_| true, ..HEALTHY }.announcements(), [0, 650]);
 }
 
 #[test]

@@ -318,14 +318,27 @@ fn an_announced_restart_at_the_end_of_a_step_keeps_the_entry() {
     let mut host = Host::new();
     let token = host.request("a", 10);
     host.pass(10);
-    let now = host.cluster.now;
-    let notice = host.cluster.replicas[&host.node].view().restart_notice(host.node, now).unwrap();
-    host.submit(notice.operation);
+    host.submit(host.cluster.announcement(host.node).unwrap());
 
     host.pass(8);
     host.restart();
     host.pass(1);
     assert_eq!(host.request("a", 10), token);
+}
+
+#[test]
+fn a_loop_of_restarts_keeps_only_the_candidates_that_call() {
+    let mut host = Host::new();
+    assert!(host.request("dead", 1).is_some());
+    for _ in 0..3 {
+        host.request("alive", 1);
+        host.submit(host.cluster.announcement(host.node).unwrap());
+        host.pass(3);
+        host.restart();
+        host.pass(1);
+        assert_eq!(host.cluster.announcement(host.node), None, "nobody has called this boot");
+    }
+    assert!(host.request("alive", 1).is_some());
 }
 
 #[test]

@@ -18,6 +18,7 @@ const NOBODY: Ticket = Ticket(u64::MAX);
 /// Returns how soon the learners need an operation, apart from the one that has requested it.
 pub(crate) fn urgency(operation: &Operation) -> Urgency {
     let is_routine = match operation {
+        Operation::AnnounceRestart { .. } => true,
         // Only its own host renews a bound lease.
         Operation::GrantLease(lease) => lease.bind != Bind::None,
         Operation::Txn(txn) => txn.or_else.is_empty() && txn.then.iter().all(changes_record),

@@ -48,7 +48,9 @@ impl Demand {
                     }
                 }
             }
-            Operation::GrantChosenLease { .. } | Operation::GrantLease(_) => demand.leases = 1,
+            Operation::AnnounceRestart { .. }
+            | Operation::GrantChosenLease { .. }
+            | Operation::GrantLease(_) => demand.leases = 1,
             Operation::Lead(candidacy) => {
                 let queue = candidacy.queue();
                 if machine.candidate(node, &queue, &candidacy.identity).is_none() {

@@ -73,6 +73,7 @@ fn use_existing_names(rng: &mut Rng, command: &mut Command, machine: &StateMachi
         | Operation::TakeOverLeases { leases: named, .. } => {
             named.extend([lease, lease]);
         }
+        Operation::AnnounceRestart { leases: named, .. } => named.extend([lease]),
         Operation::BindLease { lease: named, .. }
         | Operation::RevokeWithCause { lease: named, .. }
         | Operation::GrantChosenLease { id: named, .. } => *named = lease,

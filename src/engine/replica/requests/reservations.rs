@@ -212,6 +212,9 @@ fn needed_permissions(
         {
             Vec::new()
         }
+        Operation::Release { token, .. } if origin.leads && machine.is_late_holder(*token) => {
+            Vec::new()
+        }
         Operation::AbortRestore { .. }
         | Operation::Audit { .. }
         | Operation::BeginRestore { .. }
@@ -233,6 +236,7 @@ fn needed_permissions(
             vec![Permission::Never]
         }
         Operation::AdoptLeases { .. }
+        | Operation::AnnounceRestart { .. }
         | Operation::BindLease { .. }
         | Operation::ExpireLeases { .. }
         | Operation::GrantChosenLease { .. }

@@ -15,12 +15,12 @@ use quorumd_testkit::disk::Disk;
 
 use crate::raft::{HardState, Member, Role};
 use crate::replica::{
-    Action, Divergence, Event, Now, OpenSnapshots, Options, Recovery, Replica, RequestError,
-    SnapshotJob, Submitter, Ticket,
+    Action, Divergence, Event, Moment, Now, OpenSnapshots, Options, Recovery, Replica,
+    RequestError, SnapshotJob, Submitter, Ticket,
 };
 use crate::state::{
     Acquire, Bind, Condition, Holder, IdempotencyKey, Lease, Mode, NewLease, Operation, Outcome,
-    QueueKind, QueueName, WaitPolicy,
+    QueueKind, QueueName, Sidecar, WaitPolicy,
 };
 use crate::storage::{Cut, Identity, RecoveredLog, StateStore};
 use crate::wire::{
@@ -414,6 +414,22 @@ impl Cluster {
         }
     }
 
+    /// Returns the current run of a daemon. All runs share one kernel.
+    pub(crate) fn sidecar(&self, node: NodeId) -> Sidecar {
+        Sidecar { kernel: 1, start: self.replicas[&node].status().boot.get() }
+    }
+
+    pub(crate) fn moment(&self) -> Moment {
+        Moment { instant: self.now, slewed: self.now }
+    }
+
+    /// Returns what a daemon would submit if it were stopped now.
+    pub(crate) fn announcement(&self, node: NodeId) -> Option<Operation> {
+        let sidecar = self.sidecar(node);
+        let view = self.replicas[&node].view();
+        Some(view.restart_notice(node, sidecar, self.moment())?.operation)
+    }
+
     pub(crate) fn submit_as(
         &mut self,
         node: NodeId,
@@ -587,6 +603,7 @@ pub(crate) fn lease_record(id: u64, ttl: Span, bind: Bind, parent: Option<u64>) 
         last_claim: None,
         owner: None,
         bounds: None,
+        covered: BTreeSet::new(),
         process: None,
         keys: BTreeSet::new(),
     }

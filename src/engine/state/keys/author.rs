@@ -59,6 +59,7 @@ impl Author {
             Operation::AbortRestore { .. }
             | Operation::Acquire(_)
             | Operation::AcquireTimed { .. }
+            | Operation::AnnounceRestart { .. }
             | Operation::Audit { .. }
             | Operation::BeginRestore { .. }
             | Operation::BeginRestoreAt { .. }

@@ -222,6 +222,7 @@ impl Model {
             | Operation::Audit { .. }
             | Operation::Claim(_)
             | Operation::End { .. }
+            | Operation::AnnounceRestart { .. }
             | Operation::Forgo { .. }
             | Operation::Jump { .. }
             | Operation::Requeue { .. }

@@ -7,11 +7,16 @@ use quorumd_engine::state::QueueName;
 
 use super::campaign::{Campaign, Origin, Reason};
 use crate::api::context::views::entry_view;
+use crate::api::queues::validity::takeover;
 use crate::node::Node;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::{StoreVersion, json};
 use crate::sidecar::http::stream::Body;
 use crate::sidecar::workers::NamedPid;
+
+/// Also covers a lease that was taken over, and has ended since the decision.
+const OUTDATED: &str =
+    "the token is from before a restore or a recovery, or an operator has taken it over";
 
 impl Campaign<'_> {
     pub(super) fn grant(&self, token: Token) -> Response<Body> {
@@ -27,11 +32,16 @@ impl Campaign<'_> {
             return ApiError::step_refused(obstacle);
         }
         if let Reason::Outdated(_) = reason {
-            return ApiError::step_refused(
-                "the token is from before a restore or a recovery, or an operator has taken it \
-                 over: the candidate gets a new one when its steps have ended, or after DELETE. If \
-                 its lease has a further lock or key, release that first",
-            );
+            let node = &self.context.node;
+            let (host, queue) = (node.owner(), &self.candidate.queue);
+            let identity = &self.candidate.identity;
+            let lease = node.view().machine.candidate(host, queue, identity).map(|it| it.lease.id);
+            let takeover = lease.and_then(|lease| takeover(node, lease));
+            let why = takeover.as_deref().unwrap_or(OUTDATED);
+            return ApiError::step_refused(format!(
+                "{why}: the candidate gets a new token when its steps have ended, or after DELETE. \
+                 If its lease has a further lock or key, release that first"
+            ));
         }
 
         let Some(Place { node: Some(host), .. }) =

@@ -10,7 +10,7 @@ use quorumd_client::messages::{
     Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, LeaseAnswer, LeaseMessage,
     LeaseState, RevokeAnswer,
 };
-use quorumd_engine::replica::{Promise, PromiseState, RequestEnd, RequestError};
+use quorumd_engine::replica::{Promise, PromiseState, RequestEnd, RequestError, UnavailableReason};
 use quorumd_engine::state::{Bind, Lease, Operation, Outcome};
 use tokio::time::Instant;
 
@@ -18,9 +18,13 @@ use super::exits::PidRequest;
 use crate::api::context::Context;
 use crate::api::locks::timed::extend_renewed;
 use crate::api::queues::changes::Changes;
-use crate::api::queues::new_lease::{bind, follow_process, listed_pid, new_lease, target};
+use crate::api::queues::new_lease::{
+    bind, follow_process, key_of_bound_lease, listed_pid, new_lease, target,
+};
 use crate::api::queues::queue::release_entries;
-use crate::api::queues::validity::{ENDED, LeaseReport, report_due, valid_for, wait_for_deadline};
+use crate::api::queues::validity::{
+    ENDED, LeaseReport, report_due, takeover, valid_for, wait_for_deadline,
+};
 use crate::api::rights::permit::{AccessPermit, Requester};
 use crate::host::RequiredRight;
 use crate::node::Node;
@@ -30,6 +34,7 @@ use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json, stamp};
 use crate::sidecar::http::stream::{Body, Framing, MessageSender};
 use crate::sidecar::http::{body, params};
+use crate::sidecar::key_scope::KeyScope;
 use crate::sidecar::protocol::PidFields;
 use crate::sidecar::workers::NamedPid;
 
@@ -43,6 +48,7 @@ pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
 
     let named = PidRequest::of(context, &request, &query)?;
     let pid = named.pid().or(listed_pid(context, &request, &NamedPid::Absent));
+    let scope = KeyScope::of_pid(named.process(), &request.caller, &query);
     let payload: GrantLeaseRequest =
         body::json(request.body, context.options.request_bytes_max).await?;
     let bind = bind(context, payload.bind.unwrap_or(BindView::None), payload.pid)?;
@@ -59,6 +65,11 @@ pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     }
     let ttl = lease.ttl;
 
+    let idempotency = if bind == Bind::None {
+        idempotency.map(|key| scope.narrow(key))
+    } else {
+        key_of_bound_lease(idempotency, target.as_deref())
+    };
     let operation = Operation::GrantLease(lease);
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
@@ -140,7 +151,15 @@ pub(crate) async fn keepalive(context: &Arc<Context>, request: ApiRequest) -> Ap
         return Err(ApiError::lease_of_grant());
     }
     let timeout = requester.since(started).timeout;
-    let promise = context.node.keepalive(lease, timeout).await?;
+    let renewal = context.node.keepalive(lease, timeout).await;
+    if renewal == Err(RequestError::Unavailable(UnavailableReason::TakenOver))
+        && let Some(takeover) = takeover(&context.node, lease)
+    {
+        return Err(ApiError::unavailable(format!(
+            "{takeover}, so it is not renewed: stop the work before the lease deadline"
+        )));
+    }
+    let promise = renewal?;
     if context.refuses_keepalive(&requester.since(started), lease).await? {
         return Err(ApiError::lease_of_grant());
     }
@@ -363,8 +382,14 @@ impl LeaseStates {
 
     async fn run(mut self, sender: &MessageSender) {
         let mut reported = None;
+        let mut taken_over = None;
         loop {
-            let lease_report = self.current_report();
+            if taken_over.is_none() {
+                taken_over = takeover(&self.context.node, self.lease);
+                // A holder that is already at risk must learn the new reason too.
+                reported = reported.filter(|_| taken_over.is_none());
+            }
+            let lease_report = self.current_report().after(taken_over.clone());
             let now = Instant::now();
             if lease_report.state == LeaseState::Lost {
                 self.context.node.abandon_lease(self.lease);
@@ -405,7 +430,7 @@ impl LeaseStates {
             (true, None, RenewedBy::OtherNode) => LeaseReport {
                 state: LeaseState::Active,
                 valid_for: None,
-                reason: Some("the lease is renewed through another node"),
+                reason: Some("the lease is renewed through another node".to_owned()),
             },
             (true, None, RenewedBy::ThisNode) => LeaseReport::lost(ENDED),
             (true, Some(promise), _) => self.within_grants(promise),

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use crate::api::context::Context;
 use crate::api::context::views::named_holders;
+use crate::api::queues::validity::takeover;
 use crate::api::rights::permit::{AccessPermit, Requester};
 use crate::node::{Clock, Topic};
 use crate::sidecar::http::problem::ApiError;
@@ -20,8 +21,6 @@ use crate::sidecar::workers::NamedPid;
 
 const OUTDATED: &str = "the token is from before a restore or a recovery, so the lock is not \
                         extended: release it, and acquire it again";
-const TAKEN_OVER: &str = "an operator has taken this lock over, so it is not extended: stop the \
-                          work before the granted time is over";
 const REMOVED: &str = "a user has removed this request from the queue, or revoked its lease";
 /// The waiters of an agent leave the queue after this silence. With the offer that one of them may
 /// just have got, a dead host blocks a lock for at most ten seconds.
@@ -133,7 +132,13 @@ impl Attempt {
                 }
                 TimedAction::NotHeld => return Ok(None),
                 TimedAction::Outdated => return Err(ApiError::conflict(OUTDATED)),
-                TimedAction::TakenOver => return Err(ApiError::conflict(TAKEN_OVER)),
+                TimedAction::TakenOver(lease) => {
+                    let Some(takeover) = takeover(&node, lease) else { return Ok(None) };
+                    return Err(ApiError::conflict(format!(
+                        "{takeover}, so the lock is not extended: stop the work before the granted \
+                         time is over"
+                    )));
+                }
                 TimedAction::Refuse => return Err(self.refusal()),
                 TimedAction::Submit(Operation::AcquireTimed { acquire, .. }, _)
                     if entry_lease.is_some_and(|lease| self.was_removed(lease, acquire.mode)) =>

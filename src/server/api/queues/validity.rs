@@ -20,19 +20,32 @@ pub const UNCONFIRMED: &str = "the lease could not be confirmed in time";
 /// The reason for a lease whose confirmation is late.
 pub const OVERDUE: &str = "a confirmation of the lease is overdue";
 
+/// Says who has taken a lease over. Returns `None` if nobody has.
+pub fn takeover(node: &Node, lease: LeaseId) -> Option<String> {
+    let by = node.view().machine.lease(lease)?.taken_over_by?;
+    let status = node.status();
+    let host = status.recorded_name(&node.view().machine, by.node);
+    let on_host = host.map(|host| format!(" on {host}")).unwrap_or_default();
+    Some(format!("an operator has taken this lease over (user {}{on_host})", by.uid))
+}
+
 /// The state of a lease that this node may report now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseReport {
     pub state: LeaseState,
     /// Time until the lease deadline. `None` if this node has no deadline for the lease.
     pub valid_for: Option<Span>,
     /// The reason for the state. `None` if the lease is simply active.
-    pub reason: Option<&'static str>,
+    pub reason: Option<String>,
 }
 
 impl LeaseReport {
-    pub fn lost(reason: &'static str) -> Self {
-        Self { state: LeaseState::Lost, valid_for: Some(Span::ZERO), reason: Some(reason) }
+    pub fn lost(reason: &str) -> Self {
+        Self {
+            state: LeaseState::Lost,
+            valid_for: Some(Span::ZERO),
+            reason: Some(reason.to_owned()),
+        }
     }
 
     /// Returns the state for a lease deadline. The lease counts as lost shortly before the
@@ -44,7 +57,17 @@ impl LeaseReport {
         }
         match promise.state {
             PromiseState::Active => Self { state: LeaseState::Active, valid_for, reason: None },
-            _ => Self { state: LeaseState::AtRisk, valid_for, reason: Some(OVERDUE) },
+            _ => Self { state: LeaseState::AtRisk, valid_for, reason: Some(OVERDUE.to_owned()) },
+        }
+    }
+
+    /// Gives a [`takeover`] as the reason. That is no loss before the lease deadline, because a
+    /// client responds to a loss by revoking its lease, without waiting for its work.
+    pub fn after(self, takeover: Option<String>) -> Self {
+        match (takeover, self.state) {
+            (None, _) => self,
+            (reason, LeaseState::Lost) => Self { reason, ..self },
+            (reason, _) => Self { state: LeaseState::AtRisk, reason, ..self },
         }
     }
 
@@ -56,7 +79,7 @@ impl LeaseReport {
             ttl_ms: None,
             bind: None,
             revision: None,
-            reason: self.reason.map(str::to_owned),
+            reason: self.reason.clone(),
         }
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::{Duration, Instant};
 
 use super::changes::{Changes, Ending};
 use super::progress::Progress;
-use super::validity::{ENDED, LeaseReport, UNCONFIRMED, report_due, wait_for_deadline};
+use super::validity::{ENDED, LeaseReport, UNCONFIRMED, report_due, takeover, wait_for_deadline};
 use super::waiter::{Observed, RELEASED, Waiting};
 use crate::api::tables::bound::ReleaseGuard;
 use crate::node::Topic;
@@ -56,14 +56,21 @@ impl Waiting {
 
         // While the caller holds the lock, it must always know a recent lease deadline.
         let mut reported = None;
+        let mut taken_over = None;
         while let Standing::Held(deadline) = seen.standing {
-            let report = LeaseReport::of(deadline);
+            if taken_over.is_none() {
+                taken_over = takeover(&self.context.node, self.waiter.lease);
+                // A holder that is already at risk must learn the new reason too.
+                reported = reported.filter(|_| taken_over.is_none());
+            }
+            let report = LeaseReport::of(deadline).after(taken_over.clone());
             let now = Instant::now();
             let (is_due, next_check) = report_due(reported, report.state, report.valid_for, now);
             if is_due {
                 // The guard must know first, because the caller may start to work at once.
                 guard.report_to(connection);
-                sender.send(framing.encode(None, &self.held_message(report, seen.revision))).await;
+                let message = self.held_message(&report, taken_over.as_deref(), seen.revision);
+                sender.send(framing.encode(None, &message)).await;
                 let valid_for = Duration::from_millis(deadline.valid_for.as_millis());
                 reported = Some((report.state, now, valid_for));
             }
@@ -82,7 +89,7 @@ impl Waiting {
             }
         }
 
-        sender.send(self.last_message(seen.standing, framing)).await;
+        sender.send(self.last_message(seen.standing, taken_over.as_deref(), framing)).await;
     }
 
     /// Sends `waiting` messages, and returns the state in which the wait has ended.
@@ -147,16 +154,16 @@ impl Waiting {
         }
     }
 
-    fn last_message(&self, standing: Standing, framing: Framing) -> Bytes {
+    fn last_message(&self, standing: Standing, takeover: Option<&str>, framing: Framing) -> Bytes {
         match standing {
             Standing::Ready(released) => {
                 let token = released.get();
                 let place = self.waiter.token.get();
                 framing.encode(None, &BarrierMessage::Ready { token, count: self.slots, place })
             }
-            Standing::Lost(Loss::LeaseEnded) => lost(ENDED, framing),
+            Standing::Lost(Loss::LeaseEnded) => lost(takeover.unwrap_or(ENDED), framing),
             Standing::Lost(Loss::Released) | Standing::NeedsNewToken => lost(RELEASED, framing),
-            _ => lost(UNCONFIRMED, framing),
+            _ => lost(takeover.unwrap_or(UNCONFIRMED), framing),
         }
     }
 
@@ -179,15 +186,20 @@ impl Waiting {
         framing.encode(None, &message)
     }
 
-    fn held_message(&self, report: LeaseReport, revision: Revision) -> PlaceMessage {
+    fn held_message(
+        &self,
+        report: &LeaseReport,
+        takeover: Option<&str>,
+        revision: Revision,
+    ) -> PlaceMessage {
         let token = self.waiter.token.get();
         let lease = HexId(self.waiter.lease.get());
         let valid_for_ms = report.valid_for.unwrap_or_default().as_millis();
         let revision = revision.get();
         match (report.state, self.waiter.queue.kind) {
             (LeaseState::AtRisk, _) => {
-                let reason = report.reason.map(str::to_owned);
-                PlaceMessage::AtRisk { token, lease, valid_for_ms, reason }
+                let (reason, taken_over) = (report.reason.clone(), takeover.is_some());
+                PlaceMessage::AtRisk { token, lease, valid_for_ms, reason, taken_over }
             }
             (_, QueueKind::Election) => {
                 PlaceMessage::Leader { token, lease, valid_for_ms, revision }

@@ -2,6 +2,7 @@
 
 use quorumd_base::{Span, limits, log};
 use quorumd_engine::replica::{PlannedRestart, RestartStep, StopReason};
+use quorumd_engine::state::Sidecar;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -14,13 +15,14 @@ const LEADERLESS_TIMEOUTS_MAX: u64 = 4;
 impl Node {
     /// Announces that this daemon stops, and resolves when it should. A healthy cluster responds
     /// `within` this time, even if it needs an election.
-    pub async fn announce_restart(&self, within: Span) -> StopReason {
+    pub async fn announce_restart(&self, sidecar: Sidecar, within: Span) -> StopReason {
         let replica = &self.status().replica;
         // The only voter is silent only while its disk is slow, and the next start needs that disk.
         let is_majority = replica.membership.is_quorum(|node| node == replica.node);
         let within = if is_majority && !replica.disk_full { limits::RESTART_TTL } else { within };
 
-        let mut restart = PlannedRestart::new(replica.node, replica.boot, within, Clock.instant());
+        let mut restart =
+            PlannedRestart::new(replica.node, replica.boot, sidecar, within, Clock.instant());
         // Dropping the tasks abandons the announcements that are still pending.
         let mut announcements = JoinSet::new();
         let mut last_error = None;
@@ -28,7 +30,7 @@ impl Node {
         let stop_reason = loop {
             let status = self.status();
             let is_isolated = || status.is_isolated();
-            let step = restart.step(&self.view(), &self.polls(), is_isolated, Clock.instant());
+            let step = restart.step(&self.view(), &self.polls(), is_isolated, Clock.moment());
             match step {
                 RestartStep::Announce(operation) => {
                     let node = self.clone();

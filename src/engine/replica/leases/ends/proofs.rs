@@ -1,4 +1,5 @@
-//! Finds the queue entries whose owners no longer rely on them (`state/queue/owner.rs`).
+//! Finds the queue entries whose owners no longer rely on them (`state/queue/owner.rs`), and
+//! the announcements of restarts whose time is over.
 //!
 //! A sidecar reports only what stays true for ever: it has given up a number, a process has exited,
 //! or its clocks have reached a time. So a report may arrive late, twice, or at any member, and
@@ -12,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use crate::replica::Moment;
 use crate::replica::leases::timed::GRACE;
 use crate::state::{
-    Candidate, Claim, ClockReading, IdempotencyKey, Lease, Operation, Owner, OwnerEnd, Sidecar,
-    StateMachine, Txn,
+    Bind, Candidate, Claim, ClockReading, IdempotencyKey, Lease, Operation, Owner, OwnerEnd,
+    Sidecar, StateMachine, Txn,
 };
 
 /// Maximum number of queue entries that one survey ends.
@@ -49,7 +50,7 @@ pub struct Survey {
 pub struct Inheritance {
     /// The processes whose exits end grants.
     pub processes: BTreeSet<String>,
-    /// The time until the next timed lock ends.
+    /// The time until the next timed lock or announced restart ends.
     pub next_end_ms: Option<u64>,
     /// True if no step relies on the survey's candidate. This needs a current state.
     pub has_not_led: bool,
@@ -117,7 +118,8 @@ impl Survey {
 
     /// Returns `None` for a waiter, and for a lock whose exact end the sidecar remembers.
     fn time_left(&self, lease: &Lease, owner: &Owner) -> Option<Span> {
-        if owner.sidecar == self.sidecar || lease.generation == Claim::NONE_YET {
+        let is_waiter = lease.kind().is_claimed() && lease.generation == Claim::NONE_YET;
+        if owner.sidecar == self.sidecar || is_waiter {
             return None;
         }
         let end = Moment::from(owner.deadline?).after(GRACE);
@@ -127,6 +129,9 @@ impl Survey {
 }
 
 fn end(lease: &Lease, reason: OwnerEnd, machine: &StateMachine) -> Option<Operation> {
+    if lease.bind == Bind::Restart {
+        return Some(Operation::RevokeLeases { leases: vec![lease.id], by: None });
+    }
     let Candidate { queue, token, .. } = machine.candidate_of(lease)?;
     Some(Operation::End { queue, token, generation: lease.generation, reason })
 }

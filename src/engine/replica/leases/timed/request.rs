@@ -98,7 +98,7 @@ pub enum TimedAction {
     /// Submit the operation, pass its outcome to [`TimedRequest::applied`], and decide again.
     Submit(Operation, Option<IdempotencyKey>),
     /// Respond that an operator has taken the lock over. The earlier grants stay valid.
-    TakenOver,
+    TakenOver(LeaseId),
     /// Decide again when the entry with this token stops waiting, or at this time.
     Wait(Token, Instant),
 }
@@ -214,7 +214,7 @@ impl TimedRequest {
             return TimedAction::NotHeld;
         }
         if lease.is_taken_over() {
-            return TimedAction::TakenOver;
+            return TimedAction::TakenOver(lease.id);
         }
         if machine.is_waiting(&self.queue, token) {
             self.reduce_to_offer();
