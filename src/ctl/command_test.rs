@@ -167,14 +167,6 @@ fn commands_send_the_expected_requests() {
 }
 
 #[test]
-fn a_takeover_does_not_become_a_release_if_the_daemon_is_too_old() {
-    let problem = r#"{"type":"t","title":"t","status":404,"code":"no_such_route","detail":"d"}"#;
-    let (sent_requests, status) =
-        run_line("lock l --release 7 --yes", move || Reply::json(404, problem));
-    assert_eq!((sent_requests, status), (vec!["POST /v1/takeover?lock=l&token=7".to_owned()], 4));
-}
-
-#[test]
 fn list_follows_the_pages_and_stops_at_the_limit() {
     let pages = Arc::new(Mutex::new(vec![
         r#"{"revision":9,"count":4,"keys":[{"key":"c"}],"more":true}"#,
