@@ -106,6 +106,11 @@ features! {
     Takeovers = 9,
     /// The leader marks the leases of hosts that it cannot reach, and removes these marks again.
     UnreachableHolders = 9,
+    /// Nested transactions may have more operations, and lease ids compare as signed numbers.
+    EtcdTxns = 10,
+    /// The operation `AnnounceRestart` prolongs only the leases that it names, and its daemon's
+    /// next boot can end it on time.
+    ListedRestarts = 10,
 }
 
 impl Feature {

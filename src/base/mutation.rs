@@ -285,6 +285,8 @@ mutations! {
     RestartAssumesOutage,
     /// A restarted daemon assumes that a lease outlasts its step by the default time.
     RestartAssumesSpareTime,
+    /// An announced restart prolongs all short leases of its node, even those of dead holders.
+    RestartCoversAll,
     /// Short leases expire during an announced restart.
     RestartEndsLeases,
     /// A restarted sidecar does not know which process has a step.
@@ -301,6 +303,8 @@ mutations! {
     RevisionWaitIgnored,
     /// The numbers do not rise after the voters have restarted.
     RiseOmitted,
+    /// The numbers do not rise if the new leader has kept running, whoever has voted for it.
+    RunningLeaderNeverRises,
     /// The saved state contains entries that are not in the durable log yet.
     SaveAheadOfLog,
     /// A save omits one of the changed rows (etcd#13766).
@@ -324,6 +328,8 @@ mutations! {
     SilentWaiterKeepsTurn,
     /// A lock has one more holder than it has slots.
     SlotsOffByOne,
+    /// A rise that has followed a slow clock is not repeated when another voter connects.
+    SlowRiseStands,
     /// A voter forgets the renewal times of all leases when it installs a snapshot.
     SnapshotRestartsLeases,
     /// A snapshot contains its sender's newest configuration, even if that is not committed

@@ -23,8 +23,8 @@ pub struct Clock {
     rate_ppm: i128,
     slew_ppm: i128,
     wall_skew_ms: i64,
-    /// True if the wall clock ignores its skew.
-    is_correct: bool,
+    /// If set, the wall clock has this error instead of its skew.
+    fixed_error_ms: Option<i64>,
     /// The time during which all hosts were off. It does not count as true time.
     off_ms: u64,
 }
@@ -34,8 +34,14 @@ impl Clock {
     pub fn new(drift_ppm_max: u64, rng: &mut Rng) -> Self {
         let rate = i128::from(rng.between(0, 2 * drift_ppm_max)) - i128::from(drift_ppm_max);
         let (rate_ppm, slew_ppm) = (MILLION + rate, (rate.rem_euclid(3) - 1) * SLEW_PPM_MAX);
-        let mut clock =
-            Self { offset: 0, rate_ppm, slew_ppm, wall_skew_ms: 0, is_correct: false, off_ms: 0 };
+        let mut clock = Self {
+            offset: 0,
+            rate_ppm,
+            slew_ppm,
+            wall_skew_ms: 0,
+            fixed_error_ms: None,
+            off_ms: 0,
+        };
         clock.reboot(rng);
         clock
     }
@@ -73,14 +79,14 @@ impl Clock {
         self.off_ms += millis;
     }
 
-    /// Lets the wall clock always show the true time.
-    pub fn keep_wall_correct(&mut self) {
-        self.is_correct = true;
+    /// Keeps the wall clock this far ahead of the true time, whatever the faults do to it.
+    pub fn fix_wall_error(&mut self, millis: i64) {
+        self.fixed_error_ms = Some(millis);
     }
 
     /// Returns what the host's clocks show at a true time.
     pub fn now(&self, truth: u64) -> Now {
-        let skew_ms = if self.is_correct { 0 } else { self.wall_skew_ms };
+        let skew_ms = self.fixed_error_ms.unwrap_or(self.wall_skew_ms);
         let wall = 1_800_000_000_000 + (truth / 1_000 + self.off_ms) as i64 + skew_ms;
         Now { instant: self.instant(truth), wall: WallMillis(wall as u64) }
     }

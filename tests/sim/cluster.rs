@@ -138,6 +138,8 @@ pub struct Cluster {
     pub(crate) plan: Plan,
     /// When the voters last had a leader, as their volumes say at each start.
     pub(crate) last_contact: Option<WallMillis>,
+    /// The hosts that cannot start before a true time.
+    pub(crate) off_until: BTreeMap<usize, u64>,
     /// The number of voters among the founders, and of all founders. They are the first hosts.
     pub(crate) listed: (usize, usize),
     inflight: BTreeMap<usize, LogBatch>,
@@ -201,7 +203,7 @@ impl Cluster {
             })
             .collect();
         if plan.rolls_back {
-            nodes.iter_mut().for_each(|host| host.clock.keep_wall_correct());
+            nodes.iter_mut().for_each(|host| host.clock.fix_wall_error(0));
         }
         let is_upgraded = is_plain || plan.rolls_back;
         let network = Network::new(Behaviour::draw(plan.lean, &mut rng));
@@ -225,6 +227,7 @@ impl Cluster {
             last_contact: (plan.seed % 8 == 3 && !plan.rolls_back).then_some(WallMillis(0)),
             plan,
             listed: (voters as usize, (voters + learners) as usize),
+            off_until: BTreeMap::new(),
             inflight: BTreeMap::new(),
             dialling: BTreeSet::new(),
             hellos: BTreeMap::new(),
@@ -424,6 +427,9 @@ impl Cluster {
         if host.process.is_some() || host.blank() || host.state.has_stopped {
             return;
         }
+        if let Some(&until) = self.off_until.get(&node).filter(|until| self.now < **until) {
+            return self.plan(until - self.now, SimEvent::Start(node));
+        }
         let inflight = self.inflight.remove(&node);
         let mut options = Options { format: self.readable_format(), ..self.options.clone() };
         options.raft.is_witness = self.is_witness(node);
@@ -515,6 +521,9 @@ impl Cluster {
         if host.paused {
             host.inbox.push((sent, event));
             return;
+        }
+        if let Event::Keepalive { lease, .. } = event {
+            self.oracle.restart_covers.requested(host.id, process.replica.status().boot, lease);
         }
         if let (Some(sent), Event::PeerMessage { message, .. }) = (sent, &event)
             && let Some(message) = message.raft()

@@ -3,8 +3,13 @@
 //! A plan always runs the same way. So one cluster runs past the moment of the snapshots, and
 //! issues the numbers that are lost. A second one stops at that moment, and starts again when the
 //! clocks are where the first one has left them.
+//!
+//! In some runs, one voter misses the lost history and keeps running, and in some, one voter starts
+//! again with a wrong date. The hosts start in any order, and one of them may be seconds late.
 
-use quorumd_base::{Revision, Rng};
+use std::collections::BTreeSet;
+
+use quorumd_base::{Index, NodeId, Revision, Rng, Term};
 use quorumd_engine::watch::{Cursor, Filter, History, HistoryOptions, WatchRequest};
 
 use crate::cluster::{Cluster, SimEvent};
@@ -16,6 +21,8 @@ const SECOND: u64 = 1_000_000;
 /// For how many milliseconds the hosts stay off: hardly at all, for less than a long outage, or
 /// for a night.
 const OUTAGES_MS: [u64; 4] = [2, 2, 5 * 60_000, 10 * 3_600_000];
+/// The errors of a wrong clock: two minutes, a time zone in both directions, and a year.
+const CLOCK_ERRORS_MS: [i64; 4] = [-120_000, -8 * 3_600_000, 8 * 3_600_000, -365 * 86_400_000];
 
 /// Returns the plan of another lean, in which the volumes go back.
 pub fn plan(plan: &Plan) -> Plan {
@@ -31,6 +38,14 @@ impl Cluster {
         let mut rng = Rng::new(!plan.seed).fork();
         let taken = rng.below(4 * SECOND);
         let mut lost = Self::new(plan.clone(), trace.clone());
+        lost.run_until(taken);
+        let voters = lost.oracle.configs.newest().voters().clone();
+        let running = lost.draw_dispensable_voter(&mut rng).filter(|_| rng.chance(1, 2));
+        let wrong = lost.draw_dispensable_voter(&mut rng).filter(|_| rng.chance(1, 2));
+
+        if let Some(node) = running {
+            lost.switch_off(node, 3_600 * SECOND);
+        }
         lost.run_until(taken + rng.below(2 * SECOND));
         for _ in 0..rng.below(4) {
             lost.restart_all(&mut rng);
@@ -40,22 +55,91 @@ impl Cluster {
         lost.log(|| "this history is lost, and the run begins again".to_owned());
         let mut cluster = Self::new(plan.clone(), trace.clone());
         cluster.run_until(taken);
-        cluster.log(|| "all volumes go back to this moment".to_owned());
+        cluster.log(|| format!("the volumes go back to this moment, except of host {running:?}"));
         cluster.last_contact = Some(cluster.nodes[0].clock.now(taken).wall);
-        cluster.restart_all(&mut rng);
+        cluster.await_rollback(lost.now, running, &mut rng);
 
-        let outage_ms = OUTAGES_MS[rng.below(OUTAGES_MS.len() as u64) as usize];
-        for host in &mut cluster.nodes {
-            host.clock.pass((lost.now - taken) / 1_000 + outage_ms);
+        let mut is_slow = false;
+        if let Some(node) = wrong {
+            let error = CLOCK_ERRORS_MS[rng.below(CLOCK_ERRORS_MS.len() as u64) as usize];
+            cluster.log(|| format!("the clock of host {node} is wrong by {error} ms"));
+            cluster.nodes[node].clock.fix_wall_error(error);
+            is_slow = error < 0;
         }
 
-        let last_term = cluster.oracle.elections.last_term();
-        let issued = lost.oracle.truth.machine().revision();
-        let leases = lost.oracle.numbers.leases().clone();
-        let machine = cluster.oracle.truth.machine();
-        cluster.oracle.rollback = Some(RollbackSafe::new(machine, last_term, issued, leases));
-        cluster.resume_lost_watch(issued);
+        // Two voters cannot tell which of their clocks is wrong.
+        let last_old = match is_slow {
+            true => cluster.await_voters(&voters),
+            false => Some((cluster.oracle.elections.last_term(), Index(u64::MAX))),
+        };
+        if let Some(last_old) = last_old {
+            let issued = lost.oracle.truth.machine().revision();
+            let leases = lost.oracle.numbers.leases().clone();
+            let machine = cluster.oracle.truth.machine();
+            cluster.oracle.rollback = Some(RollbackSafe::new(machine, last_old, issued, leases));
+            cluster.resume_lost_watch(issued);
+        }
         cluster
+    }
+
+    /// Returns a voter without which the others are a quorum.
+    fn draw_dispensable_voter(&self, rng: &mut Rng) -> Option<usize> {
+        let members = self.oracle.configs.newest();
+        let node = rng.below(self.nodes.len() as u64) as usize;
+        let id = self.nodes[node].id;
+        (members.is_voter(id) && members.is_quorum(|voter| voter != id)).then_some(node)
+    }
+
+    /// Crashes a host, which cannot start again before the true time `until`.
+    fn switch_off(&mut self, node: usize, until: u64) {
+        self.off_until.insert(node, until);
+        if self.nodes[node].process.is_some() {
+            self.crash(node);
+            self.plan(0, SimEvent::Start(node));
+        }
+    }
+
+    /// Keeps all hosts but `running` off while the lost history goes on until `lost_end`.
+    fn await_rollback(&mut self, lost_end: u64, running: Option<usize>, rng: &mut Rng) {
+        // A host that runs must live through the outage. For the others, only the date changes.
+        let end = if running.is_some() { lost_end + SECOND } else { self.now };
+        let late = rng.below(2 * self.nodes.len() as u64) as usize;
+        for node in (0..self.nodes.len()).filter(|&node| Some(node) != running) {
+            let delay = if node == late { 3 * SECOND } else { SECOND / 2 };
+            self.switch_off(node, end + 1_000 + rng.below(delay));
+        }
+
+        if running.is_some() {
+            return self.run_until(end);
+        }
+        let outage_ms = OUTAGES_MS[rng.below(OUTAGES_MS.len() as u64) as usize];
+        for host in &mut self.nodes {
+            host.clock.pass((lost_end - self.now) / 1_000 + outage_ms);
+        }
+    }
+
+    /// Runs until a leader has links to all these voters, and returns its term and last index then.
+    /// `None` if faults prevent that, or if the operator changes the voters.
+    fn await_voters(&mut self, voters: &BTreeSet<NodeId>) -> Option<(Term, Index)> {
+        let end = self.now + 5 * SECOND;
+        while self.now < end && self.oracle.configs.newest().voters() == voters {
+            if let Some(leader) = self.leader().filter(|&leader| self.nodes[leader].runs()) {
+                let is_linked = |voter: &NodeId| {
+                    let peer = self.nodes.iter().position(|host| host.id == *voter);
+                    peer.is_some_and(|peer| {
+                        let is_back = self.off_until.get(&peer).is_none_or(|at| *at < self.now);
+                        is_back && (peer == leader || self.network.is_up(leader, peer))
+                    })
+                };
+                let raft = self.nodes[leader].process.as_ref()?.replica.raft();
+                if voters.iter().all(is_linked) && raft.term() == self.oracle.elections.last_term()
+                {
+                    return Some((raft.term(), raft.last_index()));
+                }
+            }
+            self.run_until(self.now + SECOND / 100);
+        }
+        None
     }
 
     fn restart_all(&mut self, rng: &mut Rng) {

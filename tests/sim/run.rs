@@ -37,7 +37,7 @@ pub enum Lean {
     Nothing,
     /// Processes crash and start again, on slow disks.
     Restarts,
-    /// All volumes go back to snapshots, in a run of another lean. The clocks are correct.
+    /// The volumes go back to snapshots, in a run of another lean.
     Rollbacks,
     /// A service in a cluster with the default settings must outlast one fault.
     Services,

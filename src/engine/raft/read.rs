@@ -32,7 +32,7 @@ pub enum ReadError {
 /// does not prove that the leader still led at the time of the read (etcd#20418).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Rounds {
-    last_number: u64,
+    pub(super) last_number: u64,
     waiting: BTreeSet<(NodeId, ReadContext)>,
     current: Option<Round>,
 }

@@ -91,6 +91,12 @@ impl Raft {
         leader.uncommitted_bytes
     }
 
+    /// On a leader, returns the number of the last round of heartbeats that it has begun.
+    pub(crate) fn last_round(&self) -> Option<u64> {
+        let State::Leader(leader) = &self.state else { return None };
+        Some(leader.rounds.last_number)
+    }
+
     /// On a leader, returns the progress of `node`.
     pub fn progress(&self, node: NodeId) -> Option<Progress> {
         let State::Leader(leader) = &self.state else { return None };

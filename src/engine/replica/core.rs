@@ -15,8 +15,10 @@ use super::disk::{Disk, needs_no_outcome};
 use super::divergence::Digests;
 use super::grace::Grace;
 use super::handover::LeadershipTransfer;
-use super::history::epoch::NewEpoch;
+use super::history::epoch::{HeldReads, NewEpoch};
+use super::history::late_holders::LateHolders;
 use super::history::lost::LostHistory;
+use super::history::starts::Starts;
 use super::lag::Lag;
 use super::leases::LeaseRecords;
 use super::leases::expiry::ExpiryTable;
@@ -101,7 +103,10 @@ pub struct Replica {
 
     // Disks that went back in time: `history/`.
     pub(super) lost_history: LostHistory,
+    pub(super) starts: Starts,
     pub(super) new_epoch: NewEpoch,
+    pub(super) held_reads: HeldReads,
+    pub(super) late_holders: LateHolders,
 
     // Whether this node is fit to serve and to lead.
     pub(super) caught_up: bool,
@@ -178,7 +183,7 @@ impl Replica {
             Event::PeerDown { peer } => self.raft.leader_lost(at, peer),
             Event::PeerMessage { from, message } => self.peer_message(at, from, message),
             Event::RemovalReported { removed } => self.removal_reported(removed),
-            Event::PeerUp { peer } => self.peer_up(at, peer),
+            Event::PeerUp { peer } => self.peer_up(now, peer),
             Event::Read { ticket, deadline } => {
                 if self.admit(ticket, deadline) {
                     self.reads.queue(ticket);
@@ -254,6 +259,7 @@ impl Replica {
         self.notice_leadership(at);
         self.notice_members(at);
         self.notice_lost_history(at);
+        self.follow_starts(at);
         self.advance_new_epoch(now);
 
         // A leader responds to its own keepalives in the first step, and the second completes them.
@@ -325,6 +331,7 @@ impl Replica {
         if let Some(expiry) = self.expiry.as_ref().filter(|_| self.may_serve()) {
             consider(expiry.next_deadline());
             consider(self.retention.next_deadline());
+            consider(self.late_holders.next_deadline());
         }
         next
     }
@@ -487,12 +494,13 @@ impl Replica {
         Some(RequestError::Unavailable(reason))
     }
 
-    fn peer_up(&mut self, now: Instant, peer: NodeId) {
+    fn peer_up(&mut self, now: Now, peer: NodeId) {
         self.compare_history(peer);
+        self.note_hello(peer, now);
         self.consider_new_epoch();
-        self.raft.connected(now, peer);
+        self.raft.connected(now.instant, peer);
         if self.raft.leader() == Some(peer) {
-            self.resend_all(now);
+            self.resend_all(now.instant);
         }
     }
 
@@ -568,10 +576,12 @@ impl Replica {
     }
 
     fn raft_message(&mut self, now: Instant, from: NodeId, message: Message) {
-        // The member repeats its request after the next heartbeat.
-        if matches!(message.body, Body::ReadRequest { .. }) && self.awaits_epoch() {
-            return;
+        if let Body::ReadRequest { context } = message.body
+            && self.awaits_epoch()
+        {
+            return self.hold_read(context, message);
         }
+        self.note_support(&message);
         if let Body::AppendAccepted { matched } = message.body {
             self.mark_promise(from, message.term, matched);
         }

@@ -104,12 +104,14 @@ impl Replica {
             }
             self.leadership_confirmed(read.context);
             self.confirm_kept_history(read.context);
+            self.starts.read_confirmed(read.context, read.index);
             self.probe_confirmed(read.context, read.index, now);
             self.keepalives_confirmed(read.context, read.index);
         }
         for context in ready.reads_aborted {
             self.reads.aborted(context);
             self.lag.read_aborted(context);
+            self.starts.read_aborted(context);
             // Without the confirmation of a quorum, these keepalives must not renew any lease.
             self.admission.take_keepalives(context);
         }

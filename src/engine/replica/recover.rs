@@ -8,8 +8,10 @@ use super::core::Leadership;
 use super::disk::Disk;
 use super::divergence::Digests;
 use super::handover::LeadershipTransfer;
-use super::history::epoch::NewEpoch;
+use super::history::epoch::{HeldReads, NewEpoch};
+use super::history::late_holders::LateHolders;
 use super::history::lost::LostHistory;
+use super::history::starts::Starts;
 use super::lag::Lag;
 use super::leases::LeaseRecords;
 use super::leases::keepalives::Keepalives;
@@ -140,7 +142,10 @@ impl Replica {
             lag: Lag::default(),
             digests: Digests::default(),
             lost_history: LostHistory::default(),
+            starts: Starts::default(),
             new_epoch: NewEpoch::default(),
+            held_reads: HeldReads::new(),
+            late_holders: LateHolders::default(),
             transfer: LeadershipTransfer::default(),
             sender: Sender::of_boot(boot),
             receiver: Receiver::default(),

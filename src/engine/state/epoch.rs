@@ -56,6 +56,11 @@ impl EpochStart {
         Revision(millis * REVISIONS_PER_MILLISECOND)
     }
 
+    /// Returns the time from which a rise goes beyond `revision`.
+    pub fn time_at(revision: Revision) -> WallMillis {
+        WallMillis(REVISIONS_SINCE.0 + revision.get() / REVISIONS_PER_MILLISECOND)
+    }
+
     /// Returns the second in which an epoch was drawn, unless the clock was behind then.
     pub fn time_of(epoch: Epoch) -> WallMillis {
         WallMillis((epoch.get() >> RANDOM_BITS) * 1_000)

@@ -87,6 +87,8 @@ pub struct Claim {
     pub position: Option<Position>,
     /// Set by a voter that has not caught up since its start.
     pub absence: Option<Absence>,
+    /// The node's wall clock when it made the claim.
+    pub clock: Option<WallMillis>,
     /// True if the node has a list of `voters`.
     pub has_voter_list: bool,
     /// True if the node is blank, and forms only a cluster that waits for a backup.
@@ -110,6 +112,7 @@ impl Claim {
             state,
             position: None,
             absence: None,
+            clock: None,
             has_voter_list: false,
             awaits_restore: false,
             has_request: false,
@@ -366,6 +369,7 @@ message! {
         10 serves,
         11 has_request,
         12 recovery,
+        13 clock,
     }
     RecoveryReport {
         1 member,

@@ -5,10 +5,12 @@ use std::process::Command;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::join::hosts::Hosts;
-use crate::support::harness::{Node, Process, ctl, quorumctl, wait_until};
+use super::join::hosts::{Hosts, problem, until_problem};
+use crate::support::clock;
+use crate::support::harness::{Node, Process, ctl, has, quorumctl, quorumd, wait_until};
 use crate::support::http::{STREAM, Stream, ask, post, try_ask};
 
 fn token(node: &Node, target: &str) -> u64 {
@@ -58,12 +60,29 @@ fn take_snapshots(nodes: &mut [Node]) {
 }
 
 fn roll_back(nodes: &mut [Node]) {
+    put_snapshots_back(nodes);
+    start(nodes);
+}
+
+fn put_snapshots_back(nodes: &mut [Node]) {
     nodes.iter_mut().for_each(Node::kill);
     for node in &*nodes {
         fs::remove_dir_all(&node.data).unwrap();
         fs::rename(node.home.join("snapshot"), &node.data).unwrap();
     }
-    start(nodes);
+}
+
+fn three_voters() -> Hosts {
+    let mut hosts = Hosts::init(&[]);
+    hosts.join_new_host("web2", true);
+    hosts.join_new_host("web3", true);
+    hosts
+}
+
+fn run_with_clock(node: &mut Node, offset: &str) {
+    let mut command = quorumd();
+    clock::shift(&mut command, offset);
+    node.run_as(command);
 }
 
 /// The programs of one host that hold something, and their tokens.
@@ -169,6 +188,76 @@ fn a_hundred_restarts_of_one_voter_disturb_nobody() {
 #[ignore = "long: a hundred elections"]
 fn long_a_hundred_restarts_of_three_voters_disturb_nobody() {
     restart_and_roll_back(3, 100);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rollback_beside_a_running_voter_repeats_no_token() {
+    let mut hosts = three_voters();
+    let (restored, running) = hosts.nodes.split_at_mut(2);
+    running[0].signal(Signal::STOP);
+    take_snapshots(restored);
+    let issued = token(&restored[0], "/v1/locks/l?for=1h");
+    let lost = version(&restored[0]);
+
+    put_snapshots_back(restored);
+    running[0].signal(Signal::CONT);
+    start(&mut restored[..1]);
+    assert!(token(&restored[0], "/v1/locks/l?for=1h") > issued);
+    assert_eq!(watch(&restored[0], lost).status, 410);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_third_voter_makes_up_for_a_slow_clock() {
+    if !has(&["faketime"]) {
+        return;
+    }
+    let mut hosts = three_voters();
+    let nodes = &mut hosts.nodes;
+    take_snapshots(nodes);
+    let issued = token(&nodes[0], "/v1/locks/l?for=1h");
+
+    put_snapshots_back(nodes);
+    run_with_clock(&mut nodes[1], "-20m");
+    start(&mut nodes[..1]);
+    start(&mut nodes[2..]);
+    assert!(token(&nodes[0], "/v1/locks/l?for=1h") > issued);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_rolling_restart_causes_no_rise() {
+    let mut hosts = three_voters();
+    let rises = |node: &Node| node.get("/v1/jumps").expect(200).json()["rises"].take();
+    let before = rises(&hosts.nodes[0]);
+    for node in [0, 1, 2, 1, 0] {
+        hosts.nodes[node].stop();
+        start(&mut hosts.nodes[node..=node]);
+        for node in &hosts.nodes {
+            let is_linked = || problem(node, "peer_unreachable").is_none().then_some(());
+            wait_until("all voters are connected", is_linked);
+            version(node);
+        }
+    }
+    assert_eq!(rises(&hosts.nodes[0]), before);
+}
+
+#[test]
+fn numbers_from_the_future_are_reported() {
+    if !has(&["faketime"]) {
+        return;
+    }
+    let mut hosts = Hosts::init(&[]);
+    let node = &mut hosts.nodes[0];
+    assert_eq!(problem(node, "numbers_ahead"), None);
+    node.kill();
+    run_with_clock(node, "+20m");
+    node.until_ready();
+    node.kill();
+    node.run();
+    node.until_ready();
+    until_problem(node, "numbers_ahead", "ahead of this voter's clock until 20");
 }
 
 /// Jumps must not carry the numbers ahead of the clock, or no rise could overtake them.
@@ -308,9 +397,24 @@ fn a_detached_waiter_gets_its_new_token_by_repeating_its_request() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_detached_waiter_that_only_polls_lets_the_next_caller_pass() {
+    let (hosts, _) = detached_waiter_at_its_turn();
+    let node = &hosts.nodes[0];
+    let (risen, _) = version(node);
+    wait_until("the entry is gone", || {
+        let queue = node.get("/v1/locks/l").json();
+        assert_eq!(queue["holders"].as_array().map_or(0, Vec::len), 0, "{queue}");
+        queue["waiters"][0].is_null().then_some(())
+    });
+    assert!(token(node, "/v1/locks/l?for=1s&wait=0s") > risen);
+}
+
+#[test]
 fn a_pause_waits_for_a_waiter_that_lacks_only_a_new_token() {
     let (hosts, _) = detached_waiter_at_its_turn();
-    let (status, _, notes) = ctl(&hosts.nodes[0].socket, &["pause", "l", "--wait", "100ms"]);
+    let pause = ["pause", "l", "--allow-unknown", "--wait", "100ms"];
+    let (status, _, notes) = ctl(&hosts.nodes[0].socket, &pause);
     assert!(status != Some(0) && notes.contains("repeats its request"), "{status:?} {notes}");
 }
 

@@ -1,21 +1,22 @@
-//! Checks a cluster whose volumes have all gone back to snapshots:
+//! Checks a cluster whose volumes have gone back to snapshots:
 //!
 //! - Every new holder has a token above all that the lost history has issued.
 //! - No revision and no lease id of the lost history is issued again.
 //!
 //! The entries of the snapshots are part of both histories. Whoever holds after one of them is no
-//! new holder.
+//! new holder. With a slow clock, the same goes for the entries from before all voters have
+//! connected.
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{LeaseId, Revision, Term, Token};
+use quorumd_base::{Index, LeaseId, Revision, Term, Token};
 use quorumd_engine::state::{Applied, Fence, LeaseChange, StateMachine};
 
 /// What the lost history has issued, and who holds in the snapshots.
 #[derive(Debug)]
 pub struct RollbackSafe {
-    /// The last term of which the snapshots may have entries.
-    last_term: Term,
+    /// The last entry that the snapshots may have.
+    last_old: (Term, Index),
     issued: Revision,
     lost_leases: BTreeSet<LeaseId>,
     old_holders: BTreeSet<Token>,
@@ -27,19 +28,19 @@ impl RollbackSafe {
     /// Begins with the committed state of the snapshots.
     pub fn new(
         machine: &StateMachine,
-        last_term: Term,
+        last_old: (Term, Index),
         issued: Revision,
         lost_leases: BTreeSet<LeaseId>,
     ) -> Self {
         let old_holders = BTreeSet::new();
-        let mut check = Self { last_term, issued, lost_leases, old_holders, new_holders: 0 };
+        let mut check = Self { last_old, issued, lost_leases, old_holders, new_holders: 0 };
         check.add_to_snapshots(machine);
         check
     }
 
     /// Checks a committed entry. `machine` is the state after it.
     pub fn applied(&mut self, applied: &Applied, machine: &StateMachine) {
-        if machine.applied_term() <= self.last_term {
+        if (machine.applied_term(), machine.applied_index()) <= self.last_old {
             return self.add_to_snapshots(machine);
         }
 

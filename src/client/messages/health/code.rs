@@ -138,6 +138,8 @@ codes! {
         "no client can write or acquire a lock, and services stop when their leases run out";
     NotReady = "not_ready", Warning, There, "journalctl -u quorumd -n 50",
         "programs on that host may read stale data";
+    NumbersAhead = "numbers_ahead", Warning, There, "timedatectl status",
+        "until then, a rollback of the voters' volumes would repeat fencing tokens";
     OutdatedToken = "outdated_token", Notice, There, "quorumctl status",
         "a database that has seen a later token refuses the holder";
     PeerUnreachable = "peer_unreachable", Warning, Any, "quorumctl doctor",

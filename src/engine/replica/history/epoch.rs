@@ -3,9 +3,9 @@
 //! Restored voters would issue the fencing tokens of the lost history again. So before a leader
 //! appends or confirms anything else, it looks for these reasons:
 //!
-//! - **A restart**, which voters cannot tell from a restore. The leader and enough others for a
-//!   quorum have not caught up since their start. The numbers *rise* to the latest time that a
-//!   quorum of their clocks has reached, which disturbs nobody (`state/rise.rs`).
+//! - **A restart**, which voters cannot tell from a restore. The voters that have kept running are
+//!   no quorum (`starts.rs`). The numbers *rise* to the latest time that a quorum of the clocks has
+//!   reached, which disturbs nobody (`state/rise.rs`).
 //! - **A long outage.** All voters that have connected to the leader have just started, and were
 //!   without a leader for over ten minutes by their own clocks. The numbers *jump* to the clock.
 //! - **A member with lost entries** (`lost.rs`). The numbers then jump above that member's,
@@ -18,8 +18,12 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Feature, Index, NodeId, RequestId, Rng, Span, WallMillis, log, mutant};
+use quorumd_base::{
+    Feature, Index, NodeId, ReadContext, RequestId, Rng, Span, WallMillis, limits, log, mutant,
+};
 
+use super::starts::Verdict;
+use crate::raft::Message;
 use crate::replica::{Now, Replica};
 use crate::state::{EpochStart, Operation};
 use crate::wire::Absence;
@@ -45,10 +49,10 @@ pub(crate) enum NewEpoch {
     Submitted(RequestId),
     /// The command is at this index.
     Appended(Index),
-    /// The voters have restarted at this time, in a format without rises. Requests go on, and the
-    /// numbers rise with the format, because the snapshots may be from before an upgrade.
-    AwaitsFormat(WallMillis),
 }
+
+/// The read requests of members that wait for a new epoch or a rise.
+pub(crate) type HeldReads = BTreeMap<(NodeId, ReadContext), Message>;
 
 fn is_long(Absence { since, until }: Absence) -> bool {
     // The record may be an interval older than the start of the outage.
@@ -65,8 +69,9 @@ impl Replica {
     /// Holds back requests if this node leads and may need a new epoch. Called when the leadership
     /// has changed, and when a peer has connected.
     pub(crate) fn consider_new_epoch(&mut self) {
-        let has_reason =
-            self.known_peers().claim().absence.is_some() || self.lost_history.is_suspected();
+        let has_reason = self.known_peers().claim().absence.is_some()
+            || self.starts.need_verdict()
+            || self.lost_history.is_suspected();
         let may_act = self.options.follows_clock || self.known_peers().is_declared();
         if !self.awaits_epoch() && self.leadership.leads && has_reason && may_act {
             self.new_epoch = NewEpoch::Undecided;
@@ -86,26 +91,50 @@ impl Replica {
         if let NewEpoch::Appended(index) = self.new_epoch
             && self.view().machine.applied_index() >= index
         {
-            self.new_epoch = NewEpoch::Settled;
-            self.known_peers().set_absence(None);
-            // A member with higher numbers may have connected meanwhile.
+            self.settle_new_epoch();
+            // A voter, or a member with higher numbers, may have connected meanwhile.
             self.consider_new_epoch();
         }
-        match self.new_epoch {
-            NewEpoch::AwaitsFormat(restart) if self.has_rises() => self.rise(restart, now),
-            NewEpoch::Undecided
-                if self.has_applied_own_term() && !self.lost_history.is_in_doubt() =>
-            {
-                self.decide_new_epoch(now);
-            }
-            _ => {}
+        if !self.awaits_epoch()
+            && self.leadership.leads
+            && self.starts.owes_rise()
+            && self.has_rises()
+        {
+            self.new_epoch = NewEpoch::Undecided;
         }
+        if self.new_epoch == NewEpoch::Undecided
+            && self.has_applied_own_term()
+            && !self.lost_history.is_in_doubt()
+        {
+            self.decide_new_epoch(now);
+        }
+        if !self.awaits_epoch() {
+            for request in std::mem::take(&mut self.held_reads).into_values() {
+                self.step_or_defer(now.instant, request);
+            }
+        }
+    }
+
+    /// Keeps a member's read request until this leader may confirm reads. If too many wait, the
+    /// member repeats its request after the next heartbeat.
+    pub(crate) fn hold_read(&mut self, context: ReadContext, request: Message) {
+        if self.held_reads.len() < limits::PENDING_REQUESTS_MAX {
+            self.held_reads.insert((request.from, context), request);
+        }
+    }
+
+    /// Lets requests go on. The numbers are now above those of any history that was lost before
+    /// the decision, so this leader has caught up.
+    fn settle_new_epoch(&mut self) {
+        self.new_epoch = NewEpoch::Settled;
+        self.starts.caught_up();
+        self.known_peers().set_absence(None);
     }
 
     /// Returns true if this leader must confirm no read yet. A voter that has caught up claims no
     /// absence any more, so its next leader would not repeat a jump or rise that was lost.
     pub(crate) fn awaits_epoch(&self) -> bool {
-        !matches!(self.new_epoch, NewEpoch::Settled | NewEpoch::AwaitsFormat(_))
+        self.new_epoch != NewEpoch::Settled
     }
 
     fn has_rises(&self) -> bool {
@@ -113,7 +142,11 @@ impl Replica {
     }
 
     fn decide_new_epoch(&mut self, now: Now) {
-        let restart = self.time_of_restart(now.wall).filter(|_| self.options.follows_clock);
+        let restart = match self.judge_starts(now) {
+            Verdict::Wait => return,
+            Verdict::KeepNumbers => None,
+            Verdict::RiseTo(time) => Some(time),
+        };
         let may_jump = self.has_rises() || self.known_peers().is_declared();
         let jump = self.needed_jump(now.wall, restart.filter(|_| self.has_rises()));
 
@@ -126,19 +159,28 @@ impl Replica {
                 self.submit_new_epoch(jump, now);
             }
             (None, Some(restart)) if self.has_rises() => self.rise(restart, now),
-            (None, Some(restart)) => self.new_epoch = NewEpoch::AwaitsFormat(restart),
-            (None, None) => self.new_epoch = NewEpoch::Settled,
+            // The snapshots may be from before an upgrade, so the numbers rise with the format.
+            (None, Some(restart)) => {
+                self.starts.postpone_rise(restart);
+                self.settle_new_epoch();
+            }
+            (None, None) => self.settle_new_epoch(),
         }
     }
 
     fn rise(&mut self, restart: WallMillis, now: Now) {
-        self.new_epoch = NewEpoch::Settled;
-        mutant!(RiseOmitted, return);
-        let revision = EpochStart::revision_at(restart);
-        if revision > self.view().machine.revision() {
-            log::info!(%revision, "the voters have started, so the revision rises to the clock");
+        mutant!(RiseOmitted, return self.settle_new_epoch());
+        if self.is_behind_time(restart) {
+            let revision = EpochStart::revision_at(restart);
+            log::info!(%revision, "voters have started, so the revision rises to the clock");
             self.submit_new_epoch(Operation::Rise { revision }, now);
+        } else {
+            self.settle_new_epoch();
         }
+    }
+
+    pub(super) fn is_behind_time(&self, time: WallMillis) -> bool {
+        self.view().machine.revision() < EpochStart::revision_at(time)
     }
 
     fn submit_new_epoch(&mut self, operation: Operation, now: Now) {
@@ -179,15 +221,6 @@ impl Replica {
         let ends = voters.values().map(|it| it.filter(|it| is_long(*it)).map(|it| it.until));
         // `None` is the smallest, so one voter without a long absence prevents the jump.
         ends.min().flatten().filter(|_| is_quorum)
-    }
-
-    /// Returns the latest time that the clocks of a quorum of voters that have just started show.
-    fn time_of_restart(&self, wall: WallMillis) -> Option<WallMillis> {
-        let voters = self.absences(wall)?;
-        let clock = |node| voters.get(&node).copied().flatten().map(|absence| absence.until);
-        let is_reached =
-            |time: &WallMillis| self.raft.membership().is_quorum(|node| clock(node) >= Some(*time));
-        voters.keys().filter_map(|&node| clock(node)).filter(is_reached).max()
     }
 
     /// Returns what each voter that has connected claims, unless this leader has caught up.

@@ -5,7 +5,7 @@ use quorumd_base::{Boot, Epoch, Index, NodeId, Revision, Rng, Span, WallMillis};
 use crate::raft::HardState;
 use crate::replica::tests::cluster::{Cluster, blank_log, hello, lock, put};
 use crate::replica::{Event, Options, Recovery, Replica, RequestError, UnavailableReason};
-use crate::state::Outcome;
+use crate::state::{Operation, Outcome, QueueKind, QueueName};
 use crate::storage::RecoveredLog;
 use crate::wire::{FORMAT, Genesis, HelloAnswer};
 
@@ -512,4 +512,139 @@ fn in_format_8_nothing_rises_and_only_a_declared_cluster_jumps() {
     cluster.connect_all();
     cluster.advance(Span::from_secs(5));
     assert!(cluster.token("b") > revision_at(THEN + HOUR));
+}
+
+const SOON: u64 = THEN + HOUR / 12;
+
+/// Returns a cluster that has settled after its first rise, and whose clocks show a later time.
+fn settled() -> Cluster {
+    let mut cluster = new_cluster();
+    cluster.restart_with(&ALL, &following_clock());
+    cluster.write(NodeId(1), "k", "old");
+    cluster.set_clocks([SOON; 3]);
+    cluster
+}
+
+impl Cluster {
+    fn rises(&self, node: NodeId) -> usize {
+        self.replicas[&node].view().machine.rises().count()
+    }
+
+    fn assert_has_risen(&mut self, node: NodeId) {
+        self.write(node, "k", "new");
+        let revision = self.replicas[&node].view().machine.revision().get();
+        assert!((revision_at(SOON)..revision_at(SOON + 60_000)).contains(&revision), "{revision}");
+    }
+}
+
+#[test]
+fn a_rolling_restart_causes_no_rise() {
+    let mut cluster = settled();
+    let rises = cluster.rises(NodeId(1));
+    for node in ALL.into_iter().cycle().take(7) {
+        // The leader is one of them, and is replaced while it is away.
+        cluster.paused.insert(node);
+        cluster.advance(Span::from_secs(5));
+        cluster.paused.clear();
+        cluster.restart_with(&[node], &following_clock());
+        cluster.advance(SECOND);
+        assert!(cluster.replicas[&node].status().ready);
+    }
+    cluster.write(NodeId(1), "k", "new");
+    assert_eq!(cluster.rises(NodeId(1)), rises);
+}
+
+#[test]
+fn the_vote_of_a_voter_that_has_just_started_causes_a_rise() {
+    for running in ALL {
+        let mut cluster = settled();
+        let [restored, absent] = [1, 2].map(|step| NodeId((running.get() + step - 1) % 3 + 1));
+        cluster.paused.extend([restored, absent]);
+        cluster.advance(Span::from_secs(5));
+        cluster.paused.remove(&restored);
+        cluster.restart_with(&[restored], &following_clock());
+        cluster.assert_has_risen(running);
+    }
+}
+
+#[test]
+fn a_leader_that_has_missed_its_successor_rises_without_an_election() {
+    let mut cluster = settled();
+    let leader = cluster.leader().unwrap();
+    let term = cluster.replicas[&leader].raft().term();
+    let restored = cluster.node_other_than(leader);
+    cluster.paused.extend(ALL.into_iter().filter(|node| ![leader, restored].contains(node)));
+    cluster.restart_with(&[restored], &following_clock());
+    cluster.assert_has_risen(leader);
+    assert_eq!(cluster.replicas[&leader].raft().term(), term);
+}
+
+#[test]
+fn a_rise_that_has_followed_a_slow_clock_is_repeated_when_the_third_voter_connects() {
+    for slow in [0, 1] {
+        for changes_leader in [false, true] {
+            let mut cluster = settled();
+            let mut clocks = [SOON; 3];
+            clocks[slow] = THEN - HOUR;
+            cluster.set_clocks(clocks);
+            cluster.paused.insert(NodeId(3));
+            cluster.restart_with(&ALL, &following_clock());
+            assert!(cluster.token("a") < revision_at(SOON), "nobody waits for the third voter");
+
+            if changes_leader {
+                cluster.event(cluster.leader_among(&[1, 2]).unwrap(), Event::TransferLeadership);
+                cluster.advance(SECOND);
+            }
+            cluster.paused.clear();
+            cluster.connect_all();
+            cluster.assert_has_risen(NodeId(1));
+        }
+    }
+}
+
+#[test]
+fn a_late_voter_causes_no_second_rise_if_the_first_was_right() {
+    for clocks in [[SOON; 3], [SOON, SOON + HOUR, SOON], [SOON, SOON, SOON + HOUR], [SOON, SOON, 0]]
+    {
+        let mut cluster = settled();
+        cluster.set_clocks(clocks.map(|it| it.max(HOUR)));
+        cluster.paused.insert(NodeId(3));
+        cluster.restart_with(&ALL, &following_clock());
+        cluster.assert_has_risen(NodeId(1));
+        let rises = cluster.rises(NodeId(1));
+
+        cluster.paused.clear();
+        cluster.connect_all();
+        cluster.write(NodeId(3), "k", "later");
+        assert_eq!(cluster.rises(NodeId(1)), rises, "{clocks:?}");
+    }
+}
+
+#[test]
+fn a_waiter_that_does_not_fetch_its_new_token_loses_its_entry() {
+    let mut cluster = new_cluster();
+    let [holder, waiter, next] = [(); 3].map(|()| {
+        let ticket = cluster.submit(NodeId(1), lock("l", Span::from_secs(600)), SECOND);
+        cluster.advance(SECOND);
+        match cluster.answer(NodeId(1), ticket) {
+            Some(&Ok(Outcome::Acquired { token, .. })) => token,
+            other => panic!("{other:?}"),
+        }
+    });
+    let queue = QueueName { kind: QueueKind::Lock, name: "l".into() };
+    let release = Operation::Release { queue: queue.clone(), token: holder, by: None };
+    for operation in [Operation::Rise { revision: Revision(1_000) }, release] {
+        cluster.submit(NodeId(1), operation, SECOND);
+        cluster.advance(SECOND);
+    }
+
+    let late = |cluster: &Cluster| {
+        let view = cluster.replicas[&NodeId(1)].view();
+        [waiter, next].map(|token| view.machine.is_late_holder(token))
+    };
+    cluster.advance(Span::from_secs(8));
+    assert_eq!(late(&cluster), [true, false]);
+    cluster.advance(Span::from_secs(4));
+    assert_eq!(late(&cluster), [false, true], "the next waiter has its own time");
+    assert!(cluster.replicas[&NodeId(1)].view().machine.place(&queue, waiter).is_none());
 }

@@ -6,9 +6,14 @@
 //! - `lost.rs` stops the members that still have the first history.
 //! - `kept.rs` lets them return if the first history goes on after all.
 //! - `epoch.rs` makes the numbers of the second history exceed those of the first.
+//! - `starts.rs` and `clocks.rs` tell it when the numbers must rise, and how far.
+//! - `late_holders.rs` keeps the waiters from before a rise from blocking their queues.
 
+mod clocks;
 pub(super) mod epoch;
 #[cfg(test)]
 mod history_test;
 mod kept;
+pub(super) mod late_holders;
 pub(super) mod lost;
+pub(super) mod starts;

@@ -234,8 +234,7 @@ impl KnownPeers {
     }
 
     fn check_member(&self, name: &str, claim: &Claim) -> Result<(), HelloRefusal> {
-        let ClaimedState::Member { cluster, term, last_term, last_index, membership } = claim.state
-        else {
+        let ClaimedState::Member { cluster, membership, .. } = claim.state else {
             return Err(HelloRefusal::Incarnation);
         };
         if self.cluster() != Some(cluster) {
@@ -262,18 +261,29 @@ impl KnownPeers {
             {
                 Ok(())
             }
-            Some(mark) => {
-                let lost = (last_term, last_index) < self.least_log(mark, term);
-                // A lower boot with a newer log is not an earlier state of the same disk. The
-                // higher boot was an outdated copy, which connected while the original was away.
-                let is_ahead = self.claimed_log(claim.node).is_some_and(|claimed| {
-                    (last_term, last_index) > claimed.max((mark.last_term, mark.last_index))
-                });
-                let older = (claim.boot < mark.boot && !is_ahead) || term < mark.term || lost;
-                if older { Err(HelloRefusal::RolledBack) } else { Ok(()) }
-            }
-            None => Ok(()),
+            Some(mark) if self.is_older_than(claim, mark) => Err(HelloRefusal::RolledBack),
+            _ => Ok(()),
         }
+    }
+
+    /// Returns the marks of all peers.
+    pub fn current_marks(&self) -> Vec<PeerMark> {
+        self.marks.values().copied().collect()
+    }
+
+    /// Returns true if a member claims less than it had shown at `mark`.
+    pub fn is_older_than(&self, claim: &Claim, mark: &PeerMark) -> bool {
+        let ClaimedState::Member { term, last_term, last_index, .. } = claim.state else {
+            return false;
+        };
+        let lost = (last_term, last_index) < self.least_log(mark, term);
+
+        // A lower boot with a newer log is not an earlier state of the same disk. The higher boot
+        // was an outdated copy, which connected while the original was away.
+        let is_ahead = self.claimed_log(claim.node).is_some_and(|claimed| {
+            (last_term, last_index) > claimed.max((mark.last_term, mark.last_index))
+        });
+        (claim.boot < mark.boot && !is_ahead) || term < mark.term || lost
     }
 
     /// Returns the entry that the log of a peer in `term` must at least reach.
@@ -381,8 +391,9 @@ impl KnownPeers {
         self.claim.serves = serves;
     }
 
-    /// Tells the time on the wall clock, which the next claim may need.
+    /// Tells the time on the wall clock, for the next claim.
     pub fn set_time(&mut self, wall: WallMillis) {
+        self.claim.clock = Some(wall);
         if let Some(absence) = &mut self.claim.absence {
             absence.until = wall;
         }

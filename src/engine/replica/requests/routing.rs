@@ -7,6 +7,7 @@ use super::admission::{Accepted, Pressure};
 use super::reservations::Origin;
 use crate::raft::{Body, Payload, ProposeError, Raft, Role, Urgency};
 use crate::replica::core::{CAUGHT_UP, Leadership, NEVER, earliest};
+use crate::replica::history::late_holders::LateHolders;
 use crate::replica::history::epoch::NewEpoch;
 use crate::replica::log_clock::stamp;
 use crate::replica::retention::Retention;
@@ -61,6 +62,7 @@ impl Replica {
             self.expiry = None;
             // The next leader may refuse this node's compaction, so nothing must wait for it.
             self.retention = Retention::default();
+            self.late_holders = LateHolders::default();
         }
         if (current.leads, current.term) != (self.leadership.leads, self.leadership.term) {
             self.restart_snapshots();
@@ -74,6 +76,7 @@ impl Replica {
 
         self.compare_histories();
         self.abandon_new_epoch();
+        self.judge_election(now);
         self.consider_new_epoch();
 
         self.resend_all(now);
@@ -129,6 +132,10 @@ impl Replica {
                 .collect();
             let term = self.raft.term();
             self.requests.submit_own(Operation::ExpireLeases { term, leases }, now.instant);
+        }
+
+        for release in self.late_holders.due(&view.machine, now.instant) {
+            self.requests.submit_own(release, now.instant);
         }
 
         // Retention compares the ages of revisions, which are on the clock of the log.
@@ -271,7 +278,7 @@ impl Replica {
         let is_held_back = match self.new_epoch {
             NewEpoch::Undecided | NewEpoch::Appended(_) => true,
             NewEpoch::Submitted(request) => !self.admission.put_first(request),
-            NewEpoch::Settled | NewEpoch::AwaitsFormat(_) => false,
+            NewEpoch::Settled => false,
         };
         if is_held_back {
             return;

@@ -15,7 +15,8 @@ use super::EntryRecord;
 use crate::state::digest::late_holder_hash;
 use crate::state::machine::Effects;
 use crate::state::{
-    Claim, Lease, Mode, Outcome, QueueName, Refusal, Row, RowKey, StateMachine, queue_key,
+    Claim, Lease, LeaseKind, Mode, Outcome, QueueName, Refusal, Row, RowKey, StateMachine,
+    queue_key,
 };
 
 impl StateMachine {
@@ -34,6 +35,23 @@ impl StateMachine {
     /// Returns true if the turn of this queue entry has come, but its token is too low.
     pub fn is_late_holder(&self, token: Token) -> bool {
         self.late_holders.contains(&token)
+    }
+
+    /// Returns true if any queue has a late holder.
+    pub(crate) fn has_late_holders(&self) -> bool {
+        !self.late_holders.is_empty()
+    }
+
+    /// Returns the late holders that no sidecar moves or ends by itself. Visits every queue.
+    pub(crate) fn late_holders_without_sidecar(&self) -> impl Iterator<Item = (&QueueName, Token)> {
+        let is_grant =
+            |lease: &Lease| matches!(lease.kind(), LeaseKind::Candidate | LeaseKind::Timed);
+        self.queues.iter().flat_map(move |(name, queue)| {
+            let in_slots = queue.entries.iter().take(queue.holder_count());
+            let late = in_slots.filter(|entry| self.is_late_holder(entry.token));
+            late.filter(move |entry| !self.lease(entry.lease).is_some_and(is_grant))
+                .map(move |entry| (name, entry.token))
+        })
     }
 
     /// Returns true if an entry that was first in `revision` may have been a late holder then. The

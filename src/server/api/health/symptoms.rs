@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use jiff::Timestamp;
+use quorumd_base::Span;
 use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
 use quorumd_engine::replica::Role;
+use quorumd_engine::state::EpochStart;
 
 use super::agent_report::AgentReport;
 use super::headroom::{self, Reading};
@@ -18,7 +21,10 @@ use crate::api::members::change_waits;
 use crate::api::rights::restore_wait;
 use crate::api::services::reboots::RebootReport;
 use crate::enroll::split_block;
-use crate::node::{ExpiryKind, Node, NodeStatus, PeerStatus};
+use crate::node::{Clock, ExpiryKind, Node, NodeStatus, PeerStatus};
+
+/// A jump can put the numbers ten seconds ahead of the clock, which is over before anybody acts.
+const NUMBERS_LEAD_MAX: Span = Span::from_secs(30);
 
 /// What the status and the metrics both show, and what is costly to find out.
 pub(in crate::api) struct Observations {
@@ -60,6 +66,7 @@ pub(in crate::api) fn of_host(
     notes.extend(of_node(host.node(), status));
     notes.extend_from_slice(&observations.files);
     notes.extend(alarm_note(host.node()));
+    notes.extend(numbers_ahead(host.node(), status));
     if status.replica.removed.is_none() {
         notes.extend(headroom::health(&observations.limits, &host.access()));
         notes.extend(enrolment.missing_voters(status).map(|it| HealthCode::VoterMissing.note(it)));
@@ -81,6 +88,20 @@ pub(in crate::api) fn of_host(
         }
     }
     notes
+}
+
+/// A rise goes only as far as the voters' clocks, so it does nothing for numbers beyond them.
+fn numbers_ahead(node: &Node, status: &NodeStatus) -> Option<HealthNote> {
+    let reached = EpochStart::time_at(node.view().machine.revision());
+    let is_ahead = reached.since(Clock.now().wall) > NUMBERS_LEAD_MAX.as_millis();
+    if !is_ahead || !status.replica.membership.is_voter(status.replica.node) {
+        return None;
+    }
+    let end = Timestamp::from_millisecond(i64::try_from(reached.0).ok()?).ok()?;
+    Some(HealthCode::NumbersAhead.note(format!(
+        "revisions and tokens are ahead of this voter's clock until {end:.0}: the clock is behind, \
+         or the voters once ran with a date in the future"
+    )))
 }
 
 fn full_disk_consequence(status: &NodeStatus) -> &'static str {

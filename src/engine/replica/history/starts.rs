@@ -1,0 +1,299 @@
+//! Decides whether the numbers must rise, because voters have started.
+//!
+//! A voter that has just started may have been rolled back, and may then have forgotten entries
+//! that were committed with its help. So a leader trusts its log only if *running* voters vouch
+//! for it. **The numbers rise unless these voters are a quorum.** Silence vouches for nothing:
+//!
+//! - A new leader counts its votes, including those that arrive just after it has won.
+//! - A leader to which a started voter connects counts the responses to a new round of heartbeats.
+//!   The other voters may have replaced it while it was paused.
+//!
+//! A node counts a voter as running again once the node has caught up since that voter's hello,
+//! because it then has all that the voter may have forgotten. So a rolling restart causes no rise.
+//!
+//! A rise that has followed a slow clock may be too short. It is repeated when another voter
+//! connects, and shows that the time is later (`clocks.rs`).
+
+use std::collections::BTreeSet;
+
+use quorumd_base::{Index, Instant, NodeId, ReadContext, Term, WallMillis, lock, mutant};
+
+use super::clocks::Clocks;
+use crate::raft::{Body, Campaign, Message};
+use crate::replica::{Now, Replica};
+
+/// Clocks that differ by less both have the correct date.
+const TOLERANCE_MILLIS: u64 = 1_000;
+
+/// What this node knows about the starts of the other voters.
+#[derive(Debug, Default)]
+pub(crate) struct Starts {
+    /// The voters that have started since this node last began to catch up.
+    new: BTreeSet<NodeId>,
+    /// The voters that count as running once this node has caught up.
+    covered: BTreeSet<NodeId>,
+    catch_up: CatchUp,
+    /// The voters that have voted for this node in a term.
+    votes: (Term, BTreeSet<NodeId>),
+    trust: Trust,
+    clocks: Clocks,
+    /// A time that the numbers must reach, if an earlier rise may have been too short.
+    owed: Option<WallMillis>,
+}
+
+/// A follower's read for the voters in [`Starts::covered`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum CatchUp {
+    #[default]
+    Idle,
+    Requested(ReadContext),
+    Confirmed(Index),
+}
+
+/// Whether running voters vouch for a leader's log.
+#[derive(Debug, Default)]
+enum Trust {
+    #[default]
+    Vouched,
+    /// The votes so far are not enough.
+    Elected {
+        deadline: Instant,
+    },
+    /// The leader collects the responses to the rounds of heartbeats after `round`.
+    Asking {
+        round: u64,
+        responded: BTreeSet<NodeId>,
+        deadline: Instant,
+    },
+    Lacking,
+}
+
+/// What a leader must do about the starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// It does not know yet.
+    Wait,
+    KeepNumbers,
+    RiseTo(WallMillis),
+}
+
+impl Starts {
+    /// Returns true if the leader has something to decide.
+    pub(super) fn need_verdict(&self) -> bool {
+        !self.new.is_empty() || !matches!(self.trust, Trust::Vouched)
+    }
+
+    pub(super) fn owes_rise(&self) -> bool {
+        self.owed.is_some()
+    }
+
+    /// Remembers a rise that the cluster's format does not allow yet.
+    pub(super) fn postpone_rise(&mut self, to: WallMillis) {
+        self.owed = self.owed.max(Some(to));
+    }
+
+    /// Notes that this node has all entries that the covered voters may have forgotten.
+    pub(super) fn caught_up(&mut self) {
+        self.covered.clear();
+        self.catch_up = CatchUp::Idle;
+    }
+
+    /// Handles a confirmed read index.
+    pub(crate) fn read_confirmed(&mut self, context: ReadContext, index: Index) {
+        if self.catch_up == CatchUp::Requested(context) {
+            self.catch_up = CatchUp::Confirmed(index);
+        }
+    }
+
+    /// Handles the end of a read index request that has failed.
+    pub(crate) fn read_aborted(&mut self, context: ReadContext) {
+        if self.catch_up == CatchUp::Requested(context) {
+            self.begin_again();
+        }
+    }
+
+    fn begin_again(&mut self) {
+        self.new.append(&mut self.covered);
+        self.catch_up = CatchUp::Idle;
+    }
+}
+
+impl Replica {
+    /// Records what the hello of a member says about its start and its clock.
+    pub(crate) fn note_hello(&mut self, peer: NodeId, now: Now) {
+        if !self.options.follows_clock {
+            return;
+        }
+        let Some(claim) = self.known_peers().claims().get(&peer).cloned() else { return };
+
+        // A member of 0.8.0 tells its time only with an absence.
+        if let Some(wall) = claim.clock.or(claim.absence.map(|absence| absence.until)) {
+            self.note_clock(peer, wall, now);
+        }
+        if claim.absence.is_some() && self.raft.membership().is_voter(peer) {
+            self.starts.new.insert(peer);
+            self.ask_running_voters(now.instant);
+        }
+    }
+
+    fn note_clock(&mut self, peer: NodeId, wall: WallMillis, now: Now) {
+        let (members, clocks) = (self.raft.membership(), &mut self.starts.clocks);
+        let known_peers = lock(&self.known_peers);
+        clocks.retain(|node| *node == self.node || known_peers.claims().contains_key(node));
+        drop(known_peers);
+
+        let may_have_risen = self.caught_up || self.leadership.leads;
+        let is_open = may_have_risen && !clocks.knows_all(members);
+        let before = clocks.time(members, now.instant).filter(|_| is_open);
+
+        clocks.record(self.node, now.wall, now.instant);
+        clocks.record(peer, wall, now.instant);
+        let after = clocks.time(members, now.instant);
+        let least = after.map(|time| WallMillis(time.0.saturating_sub(TOLERANCE_MILLIS)));
+        mutant!(SlowRiseStands, return);
+        if before.is_some() && least > before {
+            // A follower remembers this too, in case the leader fails first.
+            self.starts.owed = self.starts.owed.max(least);
+        }
+    }
+
+    fn ask_running_voters(&mut self, now: Instant) {
+        let Some(round) = self.raft.last_round() else { return };
+        let deadline = match self.starts.trust {
+            Trust::Lacking => return,
+            Trust::Elected { .. } if !self.is_elected_by_running() => {
+                self.starts.trust = Trust::Lacking;
+                return;
+            }
+            Trust::Asking { deadline, .. } => deadline,
+            Trust::Elected { .. } | Trust::Vouched => {
+                now + self.options.raft.election_timeout.divided_by(2)
+            }
+        };
+        self.starts.trust = Trust::Asking { round, responded: BTreeSet::new(), deadline };
+
+        // Without the round, nobody responds, and the numbers rise.
+        let context = self.next_context();
+        let _ = self.raft.read(now, context);
+    }
+
+    /// Notes a message in which a voter vouches for this node.
+    pub(crate) fn note_support(&mut self, message: &Message) {
+        if message.term != self.raft.term() {
+            return;
+        }
+        match (&message.body, &mut self.starts.trust) {
+            (Body::VoteResponse { granted: true, campaign, .. }, _)
+                if *campaign != Campaign::PreVote =>
+            {
+                if self.starts.votes.0 != message.term {
+                    self.starts.votes = (message.term, BTreeSet::new());
+                }
+                self.starts.votes.1.insert(message.from);
+            }
+            (
+                Body::HeartbeatResponse { round, .. },
+                Trust::Asking { round: last, responded, .. },
+            ) if round > last => {
+                responded.insert(message.from);
+            }
+            _ => {}
+        }
+    }
+
+    /// Judges the election that this node has won, if it has. Called when the leadership changes.
+    pub(crate) fn judge_election(&mut self, now: Instant) {
+        self.starts.begin_again();
+        let is_judged = self.leadership.leads && self.options.follows_clock;
+        self.starts.trust = if is_judged && !self.is_elected_by_running() {
+            Trust::Elected { deadline: now + self.options.raft.heartbeat_interval }
+        } else {
+            Trust::Vouched
+        };
+    }
+
+    fn is_elected_by_running(&self) -> bool {
+        mutant!(
+            RunningLeaderNeverRises,
+            if self.caught_up {
+                return true;
+            }
+        );
+        let (term, votes) = &self.starts.votes;
+        self.is_running_quorum(|voter| *term == self.raft.term() && votes.contains(&voter))
+    }
+
+    /// Returns true if this node and the voters that vouch for it are a quorum of running voters.
+    fn is_running_quorum(&self, vouches: impl Fn(NodeId) -> bool) -> bool {
+        let Starts { new, covered, .. } = &self.starts;
+        let is_running = self.known_peers().claim().absence.is_none();
+        self.raft.membership().is_quorum(|voter| match voter == self.node {
+            true => is_running,
+            false => vouches(voter) && !new.contains(&voter) && !covered.contains(&voter),
+        })
+    }
+
+    /// Returns a leader's verdict. Unless it must wait, the verdict covers all starts so far.
+    pub(super) fn judge_starts(&mut self, now: Now) -> Verdict {
+        let is_vouched = match &self.starts.trust {
+            Trust::Vouched => true,
+            Trust::Elected { .. } if self.is_elected_by_running() => true,
+            Trust::Elected { deadline }
+                if now.instant < *deadline && self.is_running_quorum(|_| true) =>
+            {
+                return Verdict::Wait;
+            }
+            Trust::Asking { responded, .. }
+                if self.is_running_quorum(|voter| responded.contains(&voter)) =>
+            {
+                true
+            }
+            Trust::Asking { deadline, .. }
+                if now.instant < *deadline && self.is_running_quorum(|it| self.follows(it)) =>
+            {
+                return Verdict::Wait;
+            }
+            Trust::Asking { .. } | Trust::Elected { .. } | Trust::Lacking => false,
+        };
+
+        let is_behind = self.starts.owed.take().filter(|&owed| self.is_behind_time(owed));
+        let Starts { new, covered, trust, clocks, .. } = &mut self.starts;
+        *trust = Trust::Vouched;
+        covered.append(new);
+        if is_vouched && is_behind.is_none() {
+            return Verdict::KeepNumbers;
+        }
+
+        clocks.record(self.node, now.wall, now.instant);
+        let time = clocks.time(self.raft.membership(), now.instant).max(is_behind);
+        // The next leader needs this, if this one's entry is lost.
+        self.starts.owed = is_behind;
+        time.map_or(Verdict::KeepNumbers, Verdict::RiseTo)
+    }
+
+    /// Returns true if the voter has recently responded to this leader.
+    fn follows(&self, voter: NodeId) -> bool {
+        self.raft.progress(voter).is_some_and(|it| it.recent_active && it.matched > Index(0))
+    }
+
+    /// Lets a follower catch up after voters have started.
+    pub(crate) fn follow_starts(&mut self, now: Instant) {
+        match self.starts.catch_up {
+            CatchUp::Confirmed(index) if self.view().machine.applied_index() >= index => {
+                self.starts.caught_up();
+            }
+            CatchUp::Confirmed(_) | CatchUp::Requested(_) => return,
+            CatchUp::Idle => {}
+        }
+        if self.starts.new.is_empty() || self.leadership.leads || !self.may_serve() {
+            return;
+        }
+
+        let context = self.next_context();
+        if self.raft.read(now, context).is_ok() {
+            let Starts { new, covered, catch_up, .. } = &mut self.starts;
+            covered.append(new);
+            *catch_up = CatchUp::Requested(context);
+        }
+    }
+}
