@@ -18,7 +18,7 @@ use quorumd_engine::wire::{
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
-use super::{Inbound, Links, Options, PeerAuth, PeerError, Target};
+use super::{Inbound, Links, Marks, Options, PeerAuth, PeerError, Target};
 use crate::pki::{Authority, Credentials, LiveTls, TlsConfigs, Validity};
 
 /// Longest time that a test waits for an expected event.
@@ -31,7 +31,9 @@ pub(super) struct TestPeerAuth {
     members: BTreeMap<String, NodeId>,
     /// The class of each hello that was checked. Second connections are not checked.
     classes: Arc<Mutex<Vec<LinkClass>>>,
-    rolled_back: Arc<Mutex<Vec<(String, Boot)>>>,
+    rolled_back: Arc<Mutex<Vec<String>>>,
+    /// The peers whose claims must have the same state as that of this node.
+    marks: Arc<Mutex<Vec<NodeId>>>,
 }
 
 impl TestPeerAuth {
@@ -44,6 +46,7 @@ impl TestPeerAuth {
             members,
             classes: Arc::default(),
             rolled_back: Arc::default(),
+            marks: Arc::default(),
         }
     }
 }
@@ -60,19 +63,27 @@ impl PeerAuth for TestPeerAuth {
             Some(node) if *node != hello.claim.node => {
                 HelloAnswer::Refused(HelloRefusal::Incarnation)
             }
-            Some(_) if hello.claim.state != self.claim().state => {
+            Some(_) if self.marks().exceed(&hello.claim) => {
                 HelloAnswer::Refused(HelloRefusal::RolledBack)
             }
             Some(_) => HelloAnswer::Accepted { claim: self.claim() },
         }
     }
 
-    fn dialer_rolled_back(&self, hello: &Hello) {
-        self.rolled_back.lock().unwrap().push((hello.name.clone(), hello.claim.boot));
+    fn marks(&self) -> Marks {
+        let (marked, state) = (self.marks.lock().unwrap().clone(), self.claim().state);
+        Marks::new(move |claim| claim.state != state && marked.contains(&claim.node))
+    }
+
+    fn peer_rolled_back(&self, name: &str) {
+        self.rolled_back.lock().unwrap().push(name.to_owned());
     }
 
     fn accept_answer(&self, name: &str, response: &HelloAnswer) -> Result<NodeId, HelloRefusal> {
         match response {
+            HelloAnswer::Accepted { claim } if self.marks().exceed(claim) => {
+                Err(HelloRefusal::RolledBack)
+            }
             HelloAnswer::Accepted { claim, .. } if self.members[name] == claim.node => {
                 Ok(claim.node)
             }
@@ -218,8 +229,9 @@ pub(super) struct Node {
     pub(super) tls: LiveTls,
     /// The class of each hello that this node checked.
     pub(super) classes: Arc<Mutex<Vec<LinkClass>>>,
-    /// The dialers that this node has recorded as rolled back.
-    pub(super) rolled_back: Arc<Mutex<Vec<(String, Boot)>>>,
+    /// The peers that this node has recorded as rolled back.
+    pub(super) rolled_back: Arc<Mutex<Vec<String>>>,
+    marks: Arc<Mutex<Vec<NodeId>>>,
 }
 
 impl Node {
@@ -232,6 +244,7 @@ impl Node {
     ) -> Node {
         let classes = Arc::clone(&peer_auth.classes);
         let rolled_back = Arc::clone(&peer_auth.rolled_back);
+        let marks = Arc::clone(&peer_auth.marks);
         let (sender, events) = mpsc::channel(inbound);
         let tls = LiveTls::new(credentials).unwrap();
         let links = Links::start(
@@ -243,7 +256,12 @@ impl Node {
             super::join_queue().0,
         )
         .unwrap();
-        Node { links, events, classes, rolled_back, tls }
+        Node { links, events, classes, rolled_back, marks, tls }
+    }
+
+    /// From now on, this peer has acknowledged everything in its current claim.
+    pub(super) fn raise_mark(&self, node: NodeId) {
+        self.marks.lock().unwrap().push(node);
     }
 
     pub(super) fn address(&self) -> SocketAddr {

@@ -3,6 +3,13 @@
 //! This file compares the certificate with the names, the names with the configuration, and the
 //! protocol versions. [`PeerAuth`] decides whether a node with a proven name is a member. A
 //! connection that fails leaves no state behind.
+//!
+//! A claim can be delayed for any time, for example while one side is paused. Meanwhile, its sender
+//! may acknowledge entries on another connection, enter a new term or restart, and the claim then
+//! looks rolled back. So each side notes its marks before the other one can have made its claim: a
+//! dialer before it sends the hello, and a listener before its part of the TLS handshake. Only a
+//! claim that is older than those marks shows a rollback. Any other is *overtaken*, and gets no
+//! link either, but the next attempt decides.
 
 use std::io;
 use std::net::IpAddr;
@@ -32,7 +39,7 @@ use super::links::{LinkContext, Peer};
 use super::transport::monitor::{Monitor, Stall};
 use super::transport::shared_stream::SharedStream;
 use super::transport::socket;
-use super::{Options, PeerAuth, PeerError, PeerFault, Search, join};
+use super::{Marks, Options, PeerAuth, PeerError, PeerFault, Search, join};
 use crate::pki::{
     ALPN, ALPN_JOIN, Identity, Pin, TlsConfigs, TlsFollower, first_key, peer_identity,
 };
@@ -228,6 +235,7 @@ pub(super) async fn exchange_hello(
         claim: shared.peer_auth.claim(),
         overlap: None,
     };
+    let marks = shared.peer_auth.marks();
     let (response, received) = send_hello(&mut stream, &hello).await?;
 
     if may_be_other_incarnation(&response, peer.node) {
@@ -255,13 +263,7 @@ pub(super) async fn exchange_hello(
         // The link has proved that the peer is a member. Its acknowledgements there may overtake
         // this response, so the claim in the response says nothing.
         HelloAnswer::Accepted { claim, .. } if class == LinkClass::Bulk => claim.node,
-        response => {
-            let verdict = shared.peer_auth.accept_answer(&peer.name, response);
-            if let HelloAnswer::Refused(refusal) = response {
-                return Err(PeerError::Refused(refusal.general()));
-            }
-            verdict.map_err(PeerFault::HelloRefused)?
-        }
+        response => check_response(&*shared.peer_auth, &peer.name, response, &marks)?,
     };
     if node != peer.node {
         // This is another incarnation with the same name. It must not receive messages for the
@@ -277,6 +279,29 @@ pub(super) async fn exchange_hello(
     let remote = Remote { boot: claim.boot, ip };
     let connection = Connection::new(claim, stream, received, BytesMut::new());
     Ok(Accepted { connection, verified, remote, dialed_by: End::ThisNode })
+}
+
+/// Returns the node that has accepted a hello, before which this node had these `marks`.
+fn check_response(
+    peer_auth: &dyn PeerAuth,
+    name: &str,
+    response: &HelloAnswer,
+    marks: &Marks,
+) -> Result<NodeId, PeerError> {
+    let refusal = match (peer_auth.accept_answer(name, response), response) {
+        (_, HelloAnswer::Refused(refusal)) => return Err(PeerError::Refused(refusal.general())),
+        (Ok(node), _) => return Ok(node),
+        (Err(HelloRefusal::RolledBack), HelloAnswer::Accepted { claim })
+            if !marks.exceed(claim) =>
+        {
+            HelloRefusal::NotReady
+        }
+        (Err(refusal), _) => refusal,
+    };
+    if refusal == HelloRefusal::RolledBack {
+        peer_auth.peer_rolled_back(name);
+    }
+    Err(PeerFault::HelloRefused(refusal).into())
 }
 
 /// Returns true if a response may come from a daemon that shares only its name with `node`.
@@ -371,6 +396,7 @@ pub(super) async fn receive(
     let is_peer =
         start.client_hello().alpn().into_iter().flatten().any(|it| it == crate::pki::ALPN);
 
+    let marks = shared.peer_auth.marks();
     let config = Arc::clone(&tls.current().server);
     let stream = start.into_stream(config).await.map_err(PeerError::from);
     if let (true, Err(PeerError::Alert(UnknownCA | BadCertificate | DecryptError))) =
@@ -386,7 +412,7 @@ pub(super) async fn receive(
     let stream = TlsStream::from(stream?);
     let identity = proven_identity(&stream)?;
     let verified = VerifiedChain { chain: chain(&stream), tls };
-    let received = receive_hello(shared, &identity, from, verified, stream).await;
+    let received = receive_hello(shared, &identity, from, verified, &marks, stream).await;
     received.map_err(|error| Rejected { identity: Some(identity), error })
 }
 
@@ -395,6 +421,7 @@ async fn receive_hello(
     identity: &Identity,
     from: IpAddr,
     verified: VerifiedChain,
+    marks: &Marks,
     mut stream: TlsStream<TcpStream>,
 ) -> Result<Option<Received>, PeerError> {
     let mut buffer = BytesMut::new();
@@ -410,12 +437,15 @@ async fn receive_hello(
     };
 
     let looks_rolled_back = response == HelloAnswer::Refused(HelloRefusal::RolledBack);
-    let is_overtaken = looks_rolled_back && may_be_overtaken(shared, &hello, remote);
-    if is_overtaken && hello.class == LinkClass::Bootstrap {
+    let is_overtaken = looks_rolled_back && !marks.exceed(&hello.claim);
+    if looks_rolled_back && hello.class == LinkClass::Bootstrap {
+        // An introduction gets no link, and its claim is made before the TLS handshake.
         response =
             check_addressee(&hello, HelloAnswer::Accepted { claim: shared.peer_auth.claim() });
-    } else if looks_rolled_back && !is_overtaken && conflict.is_none() {
-        shared.peer_auth.dialer_rolled_back(&hello);
+    } else if is_overtaken {
+        response = HelloAnswer::Refused(HelloRefusal::NotReady);
+    } else if looks_rolled_back && conflict.is_none() {
+        shared.peer_auth.peer_rolled_back(&hello.name);
     }
     let encoded = encode_hello_answer(&locate_newer_data(shared, &hello, from, &response));
 
@@ -431,15 +461,16 @@ async fn receive_hello(
         }));
     }
 
-    if names.is_ok() && conflict.is_none() && may_be_member(&response) && !is_probe(&hello) {
+    let may_be_copy = conflict.is_some() || looks_rolled_back || is_probe(&hello);
+    if names.is_ok() && !may_be_copy && may_be_member(&response) {
         shared.options.hints.originals.met(&hello.name, from);
         shared.options.hints.ips.set_caller(&hello.name, from);
     }
     stream.write_all(&encoded).await?;
     stream.shutdown().await?;
     match response {
+        _ if is_overtaken => Ok(None),
         _ if conflict == Some(Conflict::OtherBoot) => Err(PeerFault::SecondDaemon.into()),
-        HelloAnswer::Refused(HelloRefusal::RolledBack) if is_overtaken => Ok(None),
         // Every joining host dials before the leader has added it.
         HelloAnswer::Refused(HelloRefusal::Unknown) if shared.peer_auth.is_joining(&hello.name) => {
             Ok(None)
@@ -478,12 +509,9 @@ pub(crate) fn is_probe(hello: &Hello) -> bool {
 /// Returns true if a dialer that got no link is worth dialing back: it may be a member that knows
 /// only this node's predecessor, or a node that waits to be added.
 fn may_be_member(response: &HelloAnswer) -> bool {
-    use HelloRefusal::{ClusterIdentity, Format, RolledBack};
+    use HelloRefusal::{ClusterIdentity, Format};
 
-    !matches!(
-        response,
-        HelloAnswer::Refused(ClusterIdentity | Format | RolledBack) | HelloAnswer::Rival { .. }
-    )
+    !matches!(response, HelloAnswer::Refused(ClusterIdentity | Format) | HelloAnswer::Rival { .. })
 }
 
 /// Compares the names, before the membership is looked at.
@@ -512,17 +540,6 @@ fn check_incumbent(shared: &LinkContext, hello: &Hello, dialer: Remote) -> Optio
     let conflict = peer.incumbent()?.conflict(dialer, Instant::now())?;
     peer.resolve(conflict);
     Some(conflict)
-}
-
-/// Returns true if acknowledgements on a link with the dialer can have overtaken its hello. An
-/// outdated claim is then no sign of a rollback, and is neither recorded nor logged.
-///
-/// An introduction is accepted, which gives no link, even to a copy with the same boot and IP
-/// address. A further connection is still refused: a healthy dialer has given it up before it
-/// acknowledged more, so only one that was restored with its memory reads that.
-fn may_be_overtaken(shared: &LinkContext, hello: &Hello, dialer: Remote) -> bool {
-    let incumbent = shared.peer(hello.claim.node, &hello.name).and_then(|peer| peer.incumbent());
-    incumbent.is_some_and(|incumbent| incumbent.remote == dialer)
 }
 
 /// Returns a refusal after which every release dials again, unless there is a more serious one.

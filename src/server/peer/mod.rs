@@ -159,6 +159,8 @@ mod harness;
 #[cfg(test)]
 mod links_test;
 #[cfg(test)]
+mod overtaken_test;
+#[cfg(test)]
 mod refused_test;
 #[cfg(test)]
 mod silence_test;
@@ -173,7 +175,7 @@ pub use join::JoinCall;
 pub use join_queue::{JoinRequester, JoinRequests, JoinSender, join_queue};
 pub use links::{Inbound, Links, LinksStatus, Options, PeerStatus, Target};
 pub(crate) use originals::Locations;
-pub use peer_auth::{LinkChange, PeerAuth};
+pub use peer_auth::{LinkChange, Marks, PeerAuth};
 pub use refusals::Refusal;
 pub use transport::error::{PeerError, PeerFault};
 pub(crate) use transport::resolver::resolve;

@@ -20,6 +20,21 @@ pub enum LinkChange {
     Ended(Option<Instant>),
 }
 
+/// What the peers had claimed or acknowledged at one moment.
+pub struct Marks(Box<dyn Fn(&Claim) -> bool + Send + Sync>);
+
+impl Marks {
+    /// `exceed` returns true for a claim that is older than these marks.
+    pub fn new(exceed: impl Fn(&Claim) -> bool + Send + Sync + 'static) -> Self {
+        Self(Box::new(exceed))
+    }
+
+    /// Returns true if the claim's sender had shown more than this by then.
+    pub(super) fn exceed(&self, claim: &Claim) -> bool {
+        (self.0)(claim)
+    }
+}
+
 /// Decides about peers by the cluster's membership.
 ///
 /// This is a trait because there are two implementations. `node/` queries the replica's
@@ -33,8 +48,13 @@ pub trait PeerAuth: Send + Sync {
     /// Returns the response to a hello whose certificate, names and versions are correct.
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer;
 
-    /// Notes that a hello was refused as rolled back, and that no delay explains its claim.
-    fn dialer_rolled_back(&self, _hello: &Hello) {}
+    /// Returns the most that each peer has claimed or acknowledged so far.
+    fn marks(&self) -> Marks {
+        Marks::new(|_| true)
+    }
+
+    /// Notes that a peer gets no link because it is rolled back, and no delay explains its claim.
+    fn peer_rolled_back(&self, _name: &str) {}
 
     /// Checks the response to this node's own hello, and returns the incarnation that responded.
     /// Consensus messages are sent only if this succeeds. The responding node has proved that its

@@ -10,10 +10,8 @@ use bytes::{BufMut, BytesMut};
 use quorumd_base::limits::{
     FRAME_BYTES_MAX, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX, HELLO_BYTES_MAX,
 };
-use quorumd_base::{Boot, Index};
 use quorumd_engine::wire::{
-    ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass, WireError, encode_frame,
-    encode_hello, read_hello_answer,
+    Hello, HelloAnswer, HelloRefusal, WireError, encode_frame, encode_hello, read_hello_answer,
 };
 use rustls::client::ResolvesClientCert;
 use rustls::pki_types::ServerName;
@@ -402,29 +400,4 @@ async fn options_that_differ_from_the_certificate() {
         error.to_string().contains("its certificate names spiffe://blue/node/alpha"),
         "{error}"
     );
-}
-
-#[tokio::test]
-async fn an_outdated_claim_of_the_linked_daemon_is_no_rollback_and_gets_no_link() {
-    let cluster = Cluster::new();
-    let (alpha, _beta) = cluster.pair().await;
-    let send = async |name, number, class, boot| {
-        let mut hello = Hello { class, ..hello(name, number) };
-        hello.claim.boot = Boot(boot);
-        if let ClaimedState::Member { last_index, .. } = &mut hello.claim.state {
-            *last_index = Index(0);
-        }
-        send_hello(&cluster.tls(name), &alpha, &hello).await.unwrap()
-    };
-    let overtaken = send("beta", 2, LinkClass::Bootstrap, 1).await;
-    assert!(matches!(overtaken, HelloAnswer::Accepted { .. }), "{overtaken:?}");
-    let refused = HelloAnswer::Refused(HelloRefusal::RolledBack);
-    assert_eq!(send("beta", 2, LinkClass::Consensus, 1).await, refused, "it wants a link");
-    assert_eq!(alpha.links.status().refusals, []);
-
-    assert_eq!(send("beta", 2, LinkClass::Bootstrap, 2).await, refused, "it is another daemon");
-    assert_eq!(send("gamma", 3, LinkClass::Bootstrap, 1).await, refused, "it has no link");
-    alpha.until_refused(PeerFault::HelloRefused(HelloRefusal::RolledBack).into(), 2).await;
-    let recorded = [("beta".to_owned(), Boot(2)), ("gamma".to_owned(), Boot(1))];
-    assert_eq!(*alpha.rolled_back.lock().unwrap(), recorded);
 }

@@ -18,7 +18,7 @@ use super::empty_voter::{Obstacle, Signs};
 use crate::node::process::clock::Clock;
 use crate::node::process::error::Ended;
 use crate::node::split_brain::encounters::Encounters;
-use crate::peer::{LinkChange, PeerAuth, is_probe};
+use crate::peer::{LinkChange, Marks, PeerAuth, is_probe};
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
 pub(crate) struct NodePeerAuth {
@@ -182,13 +182,6 @@ impl NodePeerAuth {
             self.overlap_reported.notify_one();
         }
         response
-    }
-
-    /// Notes that this node refuses a peer whose data is older than before.
-    fn refuses_as_rolled_back(&self, name: &str, known_peers: &KnownPeers) {
-        if known_peers.voters().contains(name) {
-            self.encounters().rolled_back.insert(name.to_owned());
-        }
     }
 
     /// Returns the response of this node while it is blank, and notes who sent the hello.
@@ -375,9 +368,19 @@ impl PeerAuth for NodePeerAuth {
         response
     }
 
-    fn dialer_rolled_back(&self, hello: &Hello) {
-        if hello.class == LinkClass::Consensus {
-            self.refuses_as_rolled_back(&hello.name, &lock(&self.known_peers()));
+    fn marks(&self) -> Marks {
+        let known_peers = self.known_peers();
+        let marks = lock(&known_peers).current_marks();
+        Marks::new(move |claim| {
+            let mark = marks.iter().find(|mark| mark.node == claim.node);
+            mark.is_some_and(|mark| lock(&known_peers).is_older_than(claim, mark))
+        })
+    }
+
+    fn peer_rolled_back(&self, name: &str) {
+        let is_voter = lock(&self.known_peers()).voters().contains(name);
+        if is_voter {
+            self.encounters().rolled_back.insert(name.to_owned());
         }
     }
 
@@ -393,9 +396,6 @@ impl PeerAuth for NodePeerAuth {
             HelloAnswer::Accepted { claim, .. } if accepted.is_ok() => {
                 self.forget_refusal(peer_name);
                 known_peers.mark_claim(claim);
-            }
-            HelloAnswer::Accepted { .. } if accepted == Err(HelloRefusal::RolledBack) => {
-                self.refuses_as_rolled_back(peer_name, &known_peers);
             }
             HelloAnswer::Refused(refusal) => {
                 if matches!(refusal.general(), HelloRefusal::NotReady | HelloRefusal::RolledBack) {
