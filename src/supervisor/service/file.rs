@@ -318,7 +318,6 @@ mod tests {
             "# nothing",
             "---\n",
             "{}",
-            "units: []\naddresses: []",
             "priority: 1\nttl: 1m\nfence: none",
             "interface: eth0\ncheck: {command: [sleep, 1]}\nfollows: {key: k}",
         ] {

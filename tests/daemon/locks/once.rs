@@ -269,7 +269,7 @@ fn a_command_that_never_started_has_not_run() {
             assert!(code == Some(wanted) && said.contains("cannot run"), "{code:?} {said}");
         }
         assert_eq!(job.history(), [""; 0]);
-        let listed = expect_success(cluster.socket(0), &["services", job.name]);
+        let listed = expect_success(&cluster.nodes[0].admin_socket(), &["services", job.name]);
         assert!(listed.contains("could not be started"), "{listed}");
 
         // A command that has started counts as having run, whatever its status.

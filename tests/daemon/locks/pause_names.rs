@@ -27,13 +27,11 @@ fn a_name_that_nothing_obeys_is_refused() {
     }
     post(socket, "/v1/locks/timed?for=1h", "").expect(200);
     assert!(quorumctl(socket).args(["lock", "free", "--", "true"]).status().unwrap().success());
-    let _holders = [&["lock", "held", "--", "sleep", "1d"][..], &["elect", "plain"]]
-        .map(|line| Process::spawn(quorumctl(socket).args(line)));
+    let lease = post(socket, "/v1/leases", r#"{"ttl": "1h"}"#).expect(201).json()["lease"].take();
+    post(socket, "/v1/elections/plain", &format!(r#"{{"lease": {lease}}}"#)).expect(200);
+    let _holder = Process::spawn(quorumctl(socket).args(["lock", "held", "--", "sleep", "1d"]));
     wait_until("the lock is held", || {
         cluster.nodes[0].get("/v1/locks/held").json()["holders"][0]["token"].as_u64()
-    });
-    wait_until("the election is won", || {
-        cluster.nodes[0].get("/v1/elections/plain").json()["leader"]["token"].as_u64()
     });
 
     for (name, wanted) in [
