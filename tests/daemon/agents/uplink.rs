@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use quorumd::server::pki::{AgentToken, Authority, Credentials, TlsConfigs, Validity};
-use rustix::process::Signal;
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
 use rustls::ServerConfig;
 use rustls::server::Acceptor;
 use serde_json::json;
@@ -390,6 +390,28 @@ fn a_member_does_not_reset_an_upload_that_it_refuses() {
     }
     upload.send_data("".into(), true).unwrap();
     assert_eq!(Runtime::new().unwrap().block_on(response).unwrap().status(), 429);
+}
+
+/// Bodies that have waited for the window begin with tiny frames, which h2 limits.
+#[test]
+fn uploads_that_wait_for_the_window_break_no_other_stream() {
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+    let site = one_voter(&[("shop", ALL)]);
+    let (address, gate) = relay(site.address(0));
+    let agent = site.agent_with("shop", "pod", &["--members", &address.to_string()]);
+    let watch = Stream::open(&agent.socket, "GET /v1/watch?key=k", &[], b"");
+
+    let in_transit = gate.lock().unwrap();
+    let upload = request("PUT /v1/kv/other", &[], &[b'x'; 2_000]);
+    let uploads = Vec::from_iter((0..900).map(|_| send(&agent.socket, &upload).unwrap()));
+    get(&agent.socket, "/healthz").expect(200);
+    drop(in_transit);
+    for mut upload in uploads {
+        upload.read_exact(&mut [0]).unwrap();
+    }
+    site.cluster.nodes[0].put("k", "");
+    watch.until("type", "changes");
 }
 
 /// Starts a voter with so many keys that three snapshots use up the memory of a rule.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorumd_base::{limits, log};
 use quorumd_support::accept::next_connection;
 use rustix::process::{Resource, getrlimit};
@@ -34,6 +34,7 @@ use crate::api::tables::roster::{Handshake, Rejection};
 use crate::peer::transport::counted::Counted;
 use crate::pki::{Urgency, agent_key};
 use crate::sidecar::http::connection::{Activity, CloseCommand, MonitoredSocket, Phase};
+use crate::sidecar::http::http2::{CANCELLED_MAX, STREAM_ERRORS_MAX, Turns, window_for};
 use crate::sidecar::http::problem::ApiError;
 
 /// Largest number of connections that have not proved a listed key.
@@ -42,8 +43,13 @@ const STRANGERS_MAX: u64 = 2_048;
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 /// The time in which the requests of a closing connection can end. No agent delays a stop further.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// How much of its requests an agent may send before they are read.
-const WINDOW_BYTES: u32 = 256 * 1024;
+/// Maximum number of streams of one agent, including those that are being refused.
+const STREAMS_MAX: u32 = 2 * OPEN_PER_AGENT_MAX + 64;
+/// How much of one request an agent may send before it is read.
+const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
+/// The same for all its requests. When they have waited for the window, hyper begins each body with
+/// a frame of one byte. A further small frame can end each part of the window.
+const WINDOW_BYTES: u32 = window_for(STREAMS_MAX + 256);
 /// How much one response, and the TLS of one connection, may buffer.
 const UNSENT_BYTES_MAX: usize = 16 * 1024;
 
@@ -150,13 +156,15 @@ async fn serve(
 
     // The box is freed when a stream begins, and the task of the request stays small.
     let service = service_fn(|request| Box::pin(client.clone().respond(request)));
-    let connection = http(2 * OPEN_PER_AGENT_MAX + 64).serve_connection(socket, service);
+    let turns = Turns::default();
+    let socket = TokioIo::new(turns.pace(TokioIo::new(socket)));
+    let connection = http(STREAMS_MAX).serve_connection(socket, service);
 
     // In a task of its own, this is not polled for each beat.
     let mut supervisor = JoinSet::new();
     supervisor.spawn(supervise(context, client.clone(), activity.clone()));
     activity.enter(Phase::Head);
-    activity.serve(connection).await;
+    turns.run(activity.serve(connection)).await;
 }
 
 /// Makes the handshake. If the agent is refused, tells it why.
@@ -235,12 +243,12 @@ fn http(streams_max: u32) -> http2::Builder<TokioExecutor> {
         .keep_alive_timeout(CHECK_EVERY)
         .auto_date_header(false)
         .max_concurrent_streams(streams_max)
-        // Many callers of one agent may leave at once.
-        .max_pending_accept_reset_streams(streams_max as usize)
+        .max_pending_accept_reset_streams(CANCELLED_MAX)
+        .max_local_error_reset_streams(STREAM_ERRORS_MAX)
         .max_header_list_size(limits::HEAD_BYTES_MAX as u32)
         .max_send_buf_size(UNSENT_BYTES_MAX)
         .initial_connection_window_size(WINDOW_BYTES)
-        .initial_stream_window_size(WINDOW_BYTES / 2);
+        .initial_stream_window_size(STREAM_WINDOW_BYTES);
     builder
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::{Response, StatusCode};
+use http::{Response, StatusCode, Uri};
 use quorumd_engine::replica::RequestError;
 use serde_json::json;
 use tonic::Code;
@@ -23,10 +23,17 @@ const SERVICE_UNKNOWN: i32 = 3;
 const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// Serves the paths that clients and probes read with `GET`.
-pub(super) fn information(call: &Call, path: &str) -> Response<Body> {
-    let alarm = || alarm::raised(call).first().map(|it| format!("ALARM {}", alarm::name(it)));
-    let trouble = match path {
+pub(super) fn information(call: &Call, target: &Uri) -> Response<Body> {
+    let query = target.query().unwrap_or_default();
+    let has = |name, value| query.split('&').any(|it| it.split_once('=') == Some((name, value)));
+    let alarm = || {
+        let mut names = alarm::raised(call).into_iter().map(|it| alarm::name(&it));
+        names.find(|name| !has("exclude", name)).map(|name| format!("ALARM {name}"))
+    };
+    let trouble = match target.path() {
+        "/health" if has("serializable", "true") => alarm(),
         "/health" => why_outdated(call).or_else(alarm),
+        "/readyz" if has("exclude", "linearizable_read") => None,
         "/readyz" => why_outdated(call),
         "/livez" => None,
         "/version" => {

@@ -29,6 +29,7 @@ use crate::host::Denied;
 use crate::sidecar::http::body::RequestBody;
 use crate::sidecar::http::connection::Phase;
 use crate::sidecar::http::head;
+use crate::sidecar::http::http2::{CANCELLED_MAX, STREAM_ERRORS_MAX, Turns, window_for};
 use crate::sidecar::http::loopback::{is_from_web_page, is_loopback_name};
 use crate::sidecar::http::memory::Account;
 
@@ -36,6 +37,11 @@ use crate::sidecar::http::memory::Account;
 const STREAMS_MAX: u32 = 1_000;
 /// Maximum size of a request's headers in HTTP/2, where each of the streams can have that much.
 const HEADER_LIST_BYTES_MAX: u32 = 16 * 1024;
+/// How much of one stream a client may send before it is read, as in etcd. That is about 4,000
+/// keepalives, which wait in small frames while the leader does not respond.
+const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
+/// Maximum number of unread small messages on one connection.
+const SMALL_FRAMES_MAX: u32 = 16 * 1024;
 /// Size of the unsent messages at which a stream makes no further ones.
 const UNSENT_BYTES_MAX: usize = 16 * 1024;
 
@@ -160,12 +166,20 @@ pub(crate) async fn serve_connection<S>(
     builder.http1().max_headers(limits::HEADERS_MAX).max_buf_size(limits::HEAD_BYTES_MAX);
     // A copy of a large response would no longer occupy its room (`sidecar/http/memory.rs`).
     builder.http1().writev(true);
-    builder.http2().timer(TokioTimer::new()).max_concurrent_streams(STREAMS_MAX);
-    builder.http2().max_send_buf_size(UNSENT_BYTES_MAX).max_header_list_size(HEADER_LIST_BYTES_MAX);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_MAX)
+        .max_local_error_reset_streams(STREAM_ERRORS_MAX)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
+        .max_send_buf_size(UNSENT_BYTES_MAX)
+        .initial_connection_window_size(window_for(SMALL_FRAMES_MAX))
+        .initial_stream_window_size(STREAM_WINDOW_BYTES);
 
-    let io = TokioIo::new(AnyAuthority::new(TokioIo::new(io)));
-    let connection = builder.serve_connection(io, service);
-    activity.serve(connection).await;
+    let turns = Turns::default();
+    let io = TokioIo::new(AnyAuthority::new(turns.pace(TokioIo::new(io))));
+    turns.run(activity.serve(builder.serve_connection(io, service))).await;
 }
 
 /// Refuses a user who may do nothing at all. Such a connection still counts as unused, so that it
@@ -218,7 +232,7 @@ async fn respond(call: Call, request: Request<Incoming>) -> Response<Body> {
 
     let path = request.uri().path();
     if *request.method() == HttpMethod::GET {
-        return health::information(&call, path);
+        return health::information(&call, request.uri());
     }
 
     let Some(method) = find(path, call.protocol) else {

@@ -181,7 +181,8 @@ where
     let (requests, encoding) = match call.protocol {
         Protocol::Grpc => {
             let (parts, body) = request.into_parts();
-            let messages = from_grpc(&parts.headers, Body::new(body), STREAM_MESSAGE_BYTES_MAX);
+            let body = Body::new(RequestBody::new(body));
+            let messages = from_grpc(&parts.headers, body, STREAM_MESSAGE_BYTES_MAX);
             (messages.map(|messages| Requests::Grpc(Box::new(messages))), Encoding::Grpc)
         }
         Protocol::Json => {

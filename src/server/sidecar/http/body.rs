@@ -1,5 +1,7 @@
 //! Reads request bodies, within limits on their size, their memory and the time.
 
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -52,8 +54,8 @@ impl RequestBody {
         Self { rest, account: None, may_wait: true, meter: None, reading: None }
     }
 
-    /// Creates the body of an agent's request. It too is discarded after a refusal: h2 counts the
-    /// late frames of a reset stream as errors, and closes the connection after 1,024 of them.
+    /// Creates the body of an agent's request. It too is discarded after a refusal, because h2
+    /// counts the late frames of a reset stream against the connection (`http2.rs`).
     pub fn of_agent(body: Incoming) -> (Self, Discarded) {
         let (reading, discarded) = oneshot::channel();
         let mut body = Self::new(body);
@@ -107,14 +109,27 @@ impl RequestBody {
 
     /// Returns the next part, or `None` at the end. Cancel-safe.
     pub async fn frame(&mut self) -> Option<hyper::Result<Frame<Bytes>>> {
-        let frame = self.rest.as_mut()?.frame().await;
+        BodyExt::frame(self).await
+    }
+}
+
+impl Body for RequestBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let Some(rest) = &mut self.rest else { return Poll::Ready(None) };
+        let frame = ready!(Pin::new(rest).poll_frame(context));
         if let (Some(meter), Some(Ok(frame))) = (&self.meter, &frame) {
             meter(frame.data_ref().map_or(0, Bytes::len));
         }
         if !matches!(frame, Some(Ok(_))) {
             self.rest = None;
         }
-        frame
+        Poll::Ready(frame)
     }
 }
 

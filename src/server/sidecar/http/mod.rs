@@ -3,13 +3,14 @@
 //! - What a handler reads: `request.rs`, `params.rs` and `body.rs`. Start there.
 //! - What it returns: `response.rs`, `stream.rs` or `problem.rs`. Only `problem.rs` chooses between
 //!   503 (not applied) and 504 (unknown).
-//! - What both may cost: `head.rs`, `json_size.rs`, `room.rs` and `memory.rs`.
+//! - What both may cost: `head.rs`, `http2.rs`, `json_size.rs`, `room.rs` and `memory.rs`.
 //! - `connection.rs` finds silent connections, and `loopback.rs` guards the TCP port.
 
 pub(crate) mod body;
 pub(crate) mod connection;
 pub(crate) mod foreign;
 pub(crate) mod head;
+pub(crate) mod http2;
 pub(crate) mod json_size;
 pub(crate) mod loopback;
 pub(crate) mod memory;
