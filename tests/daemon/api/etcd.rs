@@ -12,7 +12,11 @@
 //! If `etcd` is installed, the test also checks that etcd still gives these responses.
 //! `UPDATE_GOLDENFILES=1 cargo test --test daemon etcd::` writes all responses again.
 
+mod bursts;
+mod concurrency;
+mod differential;
 mod gateway;
+mod generated;
 mod grants;
 pub mod grpc;
 mod members;
@@ -130,6 +134,7 @@ fn start_etcd(directory: &std::path::Path) -> Option<(Started, Server)> {
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
         .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
         .args(["--initial-cluster", &format!("default={peer}"), "--log-level", "error"])
+        .arg("--unsafe-no-fsync")
         .stdout(Stdio::null())
         .stderr(log)
         .spawn()

@@ -219,24 +219,33 @@ impl StateMachine {
                 work.read(value.len().min(content.value.len()))?;
             }
             exists = true;
-            if !holds(compare, newest.revision, Some(content)) {
+            if !holds(compare, newest.revision, Some(content), self.format) {
                 return Ok(false);
             }
         }
-        Ok(exists || holds(compare, Revision(0), None))
+        Ok(exists || holds(compare, Revision(0), None, self.format))
     }
 }
 
 /// Returns true if the comparison holds for a key with this content, or for a key that does not
 /// exist.
-fn holds(compare: &Compare, mod_revision: Revision, content: Option<&Content>) -> bool {
+fn holds(
+    compare: &Compare,
+    mod_revision: Revision,
+    content: Option<&Content>,
+    format: u32,
+) -> bool {
     let ordering = match &compare.field {
         CompareField::CreateRevision(wanted) => {
             content.map_or(Revision(0), |content| content.create_revision).cmp(wanted)
         }
         CompareField::Lease(wanted) => {
-            let lease = content.and_then(|content| content.lease);
-            lease.unwrap_or(LeaseId(0)).cmp(wanted)
+            let lease = content.and_then(|content| content.lease).unwrap_or(LeaseId(0));
+            // Clients of etcd may choose negative ids.
+            match Feature::EtcdTxns.is_in(format) {
+                true => lease.get().cast_signed().cmp(&wanted.get().cast_signed()),
+                false => lease.cmp(wanted),
+            }
         }
         CompareField::ModRevision(wanted) => mod_revision.cmp(wanted),
         CompareField::Value(wanted) => match content {

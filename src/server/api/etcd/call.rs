@@ -165,7 +165,7 @@ pub(super) fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-/// Converts a number of a message. Negative numbers mean zero, as in etcd.
+/// Converts a number of a message. Only for fields in which etcd treats negative numbers like zero.
 pub(super) fn unsigned(number: i64) -> u64 {
     u64::try_from(number).unwrap_or(0)
 }

@@ -37,11 +37,8 @@ pub(super) fn key_value(record: &Record) -> KeyValue {
     }
 }
 
-/// Returns the key, the value and the lease of a put.
-pub(super) fn read_put(
-    call: &Call,
-    request: &PutRequest,
-) -> Result<(Bytes, Bytes, Option<LeaseId>), Fault> {
+/// Refuses a put whose key or value cannot be stored now.
+pub(super) fn check_put(call: &Call, request: &PutRequest) -> Result<(), Fault> {
     if request.key.is_empty() {
         return Err(KEY_EMPTY);
     }
@@ -53,9 +50,12 @@ pub(super) fn read_put(
     } else if request.value.len() > limits::STORED_VALUE_BYTES_MAX {
         return Err(TOO_LARGE);
     }
-    alarm::check_growth(call)?;
-    let lease = (request.lease != 0).then(|| lease_id(request.lease));
-    Ok((request.key.clone(), request.value.clone(), lease))
+    alarm::check_growth(call)
+}
+
+/// Returns the lease that a put names.
+pub(super) fn lease_of(request: &PutRequest) -> Option<LeaseId> {
+    (request.lease != 0).then(|| lease_id(request.lease))
 }
 
 /// Returns the keys to delete. Refuses reserved keys, because locks have their own methods.

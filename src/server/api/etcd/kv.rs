@@ -6,10 +6,10 @@ use quorumd_engine::state::{Condition, Operation, Outcome};
 
 use super::alarm;
 use super::call::{Call, signed, unsigned};
-use super::keys::{read_delete, read_put};
+use super::keys::{check_put, lease_of, read_delete};
 use super::range::range;
 use super::txn::txn;
-use super::wire::fault::{Fault, TOO_LARGE, unexpected};
+use super::wire::fault::{Fault, KEY_NOT_FOUND, LEASE_NOT_FOUND, TOO_LARGE, unexpected};
 use super::wire::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue,
     PutRequest, PutResponse, RangeRequest, RequestOp, TxnRequest, TxnResponse,
@@ -23,12 +23,22 @@ async fn run(call: &Call, success: Vec<RequestOp>) -> Result<TxnResponse, Fault>
 
 pub(super) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Fault> {
     if request.ignore_value || request.ignore_lease || request.prev_kv {
+        let lease = lease_of(&request);
+        let is_missing = |lease| call.context.node.view().machine.lease(lease).is_none();
         let put = RequestOp { request_put: Some(request), ..RequestOp::default() };
-        let TxnResponse { header, mut responses, .. } = run(&call, vec![put]).await?;
+        let TxnResponse { header, mut responses, .. } = match run(&call, vec![put]).await {
+            // Outside of a transaction, etcd looks for the lease first.
+            Err(fault) if fault == KEY_NOT_FOUND && lease.is_some_and(is_missing) => {
+                return Err(LEASE_NOT_FOUND);
+            }
+            response => response?,
+        };
         let prev_kv = responses.pop().and_then(|it| it.response_put?.prev_kv);
         return Ok(PutResponse { header, prev_kv });
     }
-    let (key, value, lease) = read_put(&call, &request)?;
+    check_put(&call, &request)?;
+    let lease = lease_of(&request);
+    let PutRequest { key, value, .. } = request;
     call.permit(vec![RequiredRight::Write(KeyRange::Key(key.clone()))])?;
     call.context.check_attachable(&call.requester(), lease).await?;
     match call.submit(Operation::Put { key, value, lease, condition: Condition::None }).await? {

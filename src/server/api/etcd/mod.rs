@@ -26,6 +26,7 @@ mod server;
 mod snapshot;
 mod transport;
 mod txn;
+mod txn_plan;
 mod txn_response;
 mod watch;
 mod watcher;

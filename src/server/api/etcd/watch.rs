@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{self, AbortHandle, JoinError, JoinSet};
 
 use super::call::{Call, Requests, ResponseSender};
-use super::watcher::{Halt, Watch, compacted};
+use super::watcher::{Halt, Watch, compacted, has_started};
 use super::wire::fault::{COMPACTED, Fault, STOPPED};
 use super::wire::messages::{
     Event, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -118,6 +118,7 @@ fn task_id(ended: &Result<(task::Id, ()), JoinError>) -> task::Id {
 /// A watcher that was created and has not ended.
 struct Running {
     task: AbortHandle,
+    start_revision: i64,
     halts: mpsc::Sender<Halt>,
 }
 
@@ -156,12 +157,16 @@ impl Watchers {
     }
 
     /// Sends the current revision: after all events up to it, and before all later ones. Clients
-    /// resume every watch from there, so they would miss or repeat events otherwise.
+    /// resume every watch from there, so they would miss or repeat events otherwise. As in etcd,
+    /// there is no response while a watch has not started.
     async fn report_progress(&self) -> Result<(), Fault> {
         let (at, arrivals, _lifts) = {
             // While the view is locked, no watcher can find a later revision.
             let view = self.call.context.node.view();
             let at = view.machine.revision();
+            if !self.running.values().all(|running| has_started(running.start_revision, at)) {
+                return Ok(());
+            }
             let halt = |running: &Running| {
                 let ((reached, arrival), (lift, lifted)) = (oneshot::channel(), oneshot::channel());
                 // There is one halt at a time, so this fails only if the watcher has ended.
@@ -228,7 +233,8 @@ impl Watchers {
                 self.send(created(watch_id)).await;
                 let (halts, halt_requests) = mpsc::channel(1);
                 let task = self.tasks.spawn(watch.run(halt_requests));
-                self.running.insert(watch_id, Running { task, halts });
+                let start_revision = request.start_revision;
+                self.running.insert(watch_id, Running { task, start_revision, halts });
             }
             Err(fault) if fault == COMPACTED => {
                 self.send(created(watch_id)).await;

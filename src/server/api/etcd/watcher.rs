@@ -72,6 +72,7 @@ impl Watch {
         let _slot = call.context.stream_slot(call.client.caller.uid)?;
 
         let from = match request.start_revision {
+            ..0 => return Err(COMPACTED),
             0 => now.next(),
             start => Revision(unsigned(start)),
         };
@@ -111,7 +112,8 @@ impl Watch {
                 if fault == STOPPED {
                     return;
                 }
-                canceled(&call, self.request.watch_id, fault)
+                let cancel_reason = fault.text.into_owned();
+                WatchResponse { cancel_reason, ..canceled(&call, self.request.watch_id) }
             }
             () = self.follow(&mut halts, &mut halt) => compacted(&call, &self.request),
         };
@@ -149,6 +151,7 @@ impl Watch {
             };
             let is_due = self.request.progress_notify && Instant::now() >= progress_at;
             if is_due && response.is_none() {
+                let progress = progress.filter(|it| has_started(self.request.start_revision, *it));
                 response = progress.map(|revision| self.response(Vec::new(), revision));
             }
             if is_due || response.is_some() {
@@ -270,10 +273,15 @@ impl Watch {
     }
 }
 
-fn canceled(call: &Call, watch_id: i64, fault: Fault) -> WatchResponse {
+/// Returns true if a watch with this start may be told of this revision. Clients resume from there,
+/// so they would get events from before the start otherwise.
+pub(super) fn has_started(start_revision: i64, progress: Revision) -> bool {
+    start_revision <= signed(progress.get())
+}
+
+fn canceled(call: &Call, watch_id: i64) -> WatchResponse {
     let header = Some(call.current());
-    let cancel_reason = fault.text.into_owned();
-    WatchResponse { header, watch_id, canceled: true, cancel_reason, ..WatchResponse::default() }
+    WatchResponse { header, watch_id, canceled: true, ..WatchResponse::default() }
 }
 
 /// Returns the last message of a watcher whose next event is gone. It names the oldest revision
@@ -287,6 +295,5 @@ pub(super) fn compacted(call: &Call, request: &WatchCreateRequest) -> WatchRespo
             _ => oldest,
         }
     };
-    let canceled = canceled(call, request.watch_id, COMPACTED);
-    WatchResponse { compact_revision: signed(oldest.get()), ..canceled }
+    WatchResponse { compact_revision: signed(oldest.get()), ..canceled(call, request.watch_id) }
 }

@@ -2,9 +2,12 @@
 
 use std::process::Command;
 
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use super::on_both;
+use super::{Server, on_both};
+use crate::support::harness::{has, test_directory};
+use crate::support::started::{Dev, signal_process, until};
 
 /// Scripts cut values out of the text with `grep` and `sed`.
 #[test]
@@ -63,4 +66,47 @@ fn each_operation_of_a_transaction_names_the_revision_that_it_has_seen() {
         let seen = [0, 2].map(|at| revision(&answer["responses"][at]["response_range"]));
         assert_eq!(seen, [before, revision(&answer)]);
     });
+}
+
+/// Each level of a transaction has its own limit, which the sum of all levels may exceed.
+#[test]
+fn a_transaction_takes_many_nested_ones() {
+    on_both(|server| {
+        let create = |number| {
+            let key = format!("k{number}");
+            json!({"request_txn": {
+                "compare": [{"key": key, "target": "CREATE", "create_revision": 0}],
+                "success": [{"request_put": {"key": key}}],
+                "failure": [{"request_range": {"key": key}}],
+            }})
+        };
+        let txn = |count| json!({"success": Vec::from_iter((0..count).map(create))});
+        server.ok("kv/txn", txn(127));
+        assert_eq!(server.ok("kv/range", json!({"key": "k", "range_end": "l"}))["count"], "127");
+        assert!(server.call("kv/txn", &txn(128).to_string()).contains("too many operations"));
+    });
+}
+
+/// A liveness probe must not restart a daemon because of an alarm, or because others are down.
+#[test]
+#[ignore = "slow"]
+fn a_probe_chooses_what_counts_for_its_health() {
+    if !has(&["curl"]) {
+        return;
+    }
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("c"), &[]);
+    let mut server = Server::new(dev.etcd(0));
+    let passes = |target: &str| {
+        let url = format!("{}/{target}", dev.etcd(0));
+        Command::new("curl").args(["-sf", &url]).output().unwrap().status.success()
+    };
+    server.ok("maintenance/alarm", json!({"action": "ACTIVATE", "alarm": "NOSPACE"}));
+    until("the probe passes", || passes("health?exclude=CORRUPT&exclude=NOSPACE"));
+    assert!(!passes("health?exclude=CORRUPT") && !passes("health?serializable=true"));
+
+    [1, 2].into_iter().for_each(|node| signal_process(dev.pid(node), Signal::KILL));
+    until("the node has no leader", || !passes("health?exclude=NOSPACE"));
+    assert!(passes("health?exclude=NOSPACE&serializable=true"));
+    assert!(!passes("readyz") && passes("readyz?exclude=linearizable_read"));
 }

@@ -177,9 +177,7 @@ fn progress_lies_exactly_between_the_events_of_all_watchers() {
     let mut watches = Watches::open(&dev.etcd(0));
     watches.request_progress();
     assert_eq!(watches.next().header.revision, 1, "a stream without watchers is answered too");
-    for from in [0, 0, 0, 127] {
-        watches.create(from);
-    }
+    (0..3).for_each(|_| watches.create(0));
     std::thread::scope(|scope| {
         scope.spawn(|| {
             (1..LAST).for_each(|_| drop(ask_until(&dev.socket(0), "PUT", "/v1/kv/k", "")))
@@ -199,4 +197,22 @@ fn progress_lies_exactly_between_the_events_of_all_watchers() {
             }
         }
     });
+}
+
+/// Go's client would resume the watch from that revision, and get events from before its start.
+#[test]
+fn no_progress_is_reported_before_the_start_of_a_watch() {
+    let directory = test_directory();
+    let dev = Dev::start(&directory.path().join("c"), &["--voters", "1"]);
+    let mut watches = Watches::open(&dev.etcd(0));
+    watches.create(3);
+    for _ in 0..2 {
+        // The response to the second request is the next message.
+        watches.request_progress();
+        watches.create(0);
+        ask_until(&dev.socket(0), "PUT", "/v1/kv/0", "");
+    }
+    watches.request_progress();
+    let progress = watches.next();
+    assert_eq!((progress.watch_id, progress.header.revision), (-1, 3));
 }

@@ -19,7 +19,7 @@ use crate::sidecar::http::json_size::{self, JsonError};
 
 /// Maximum number of fields in a request and in its nested transactions. A comparison is one field,
 /// and an operation two. Decoded, the two bytes of an empty operation take about 400.
-const FIELDS_MAX: usize = 8 * limits::TXN_OPERATIONS_MAX;
+const FIELDS_MAX: usize = limits::TXN_OPERATIONS_MAX + 4 * limits::TXN_NESTED_OPERATIONS_MAX;
 
 /// Reads a request to the JSON gateway. Clients send it with any media type.
 pub(crate) fn from_json<Q: Json + 'static>(text: &[u8]) -> Result<Q, Fault> {
