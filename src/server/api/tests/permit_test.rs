@@ -52,6 +52,9 @@ async fn try_route(server: &Server, method: &str, pattern: &str) -> Reply {
     if pattern.starts_with("/v1/barriers/{") && method == "DELETE" {
         target += "?place=5";
     }
+    if pattern == "/v1/lead/{*rest}" && method != "GET" {
+        target += "?id=a";
+    }
     let body = match (method, pattern) {
         ("POST", "/v1/elections/{*rest}") => r#"{"value":"x"}"#,
         ("POST", "/v1/access/check") => r#"{"right":"admin"}"#,
