@@ -64,7 +64,7 @@ func useLocks(locks *api.LocksAPIService) {
 }
 
 func useElections(elections *api.ElectionsAPIService) {
-	step := succeed(elections.Lead(ctx, "go").For_("1h").Execute())
+	step := succeed(elections.Lead(ctx, "go").For_("1h").Id("a").Execute())
 	leader := succeed(elections.GetElection(ctx, "go").Execute()).GetLeader()
 	check(leader.Token == step.Token, "the caller leads")
 }

@@ -50,7 +50,7 @@ async function useLocks(locks: LocksApi) {
 }
 
 async function useElections(elections: ElectionsApi) {
-  const step = await elections.lead({ name: "ts", _for: "1h" });
+  const step = await elections.lead({ name: "ts", _for: "1h", id: "a" });
   assert.ok(step.token > 0);
   assert.equal((await elections.getElection({ name: "ts" })).leader?.token, step.token);
 }
