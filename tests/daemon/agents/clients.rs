@@ -204,7 +204,7 @@ fn the_file_of_a_hundred_keys_needs_no_scan() {
 fn commands_for_members_name_the_alternative() {
     let (_members, agent) = one_member(ALL);
     let file = agent.socket.with_file_name("db.yaml");
-    fs::write(&file, "priority: 1\n").unwrap();
+    fs::write(&file, "units: [db]\n").unwrap();
     let service = format!("service db --config {}", file.display());
     let backup = format!("backup save {}", file.with_file_name("backup").display());
 

@@ -46,7 +46,7 @@ fn every_voter_logs_each_action_once_and_no_routine_work() {
     cluster.nodes[0].put("_drained/hosts", r#"{"hosts":{"n3":1}}"#).expect(201);
     run("undrain n3");
     cluster.nodes[0].put("_moves/db", r#"{"kind":"lock","to":"n2"}"#).expect(201);
-    assert_eq!(ctl(&socket, &["pause", "a\"\nb", "--reason", "secret"]).0, Some(0));
+    assert_eq!(ctl(&socket, &["pause", "a\"\nb", "--allow-unknown", "--reason=secret"]).0, Some(0));
     let deletion = ask(&socket, "DELETE /v1/kv?prefix=&all=true", &[], b"").expect(200);
     let revision = deletion.number("quorumd-revision");
     post(&socket, "/v1/compact", &format!(r#"{{"revision":{revision}}}"#)).expect(200);
@@ -57,7 +57,7 @@ fn every_voter_logs_each_action_once_and_no_routine_work() {
     cluster.nodes[1].stop();
     cluster.run(1);
     cluster.nodes[1].until_ready();
-    run("pause last");
+    run("pause last --allow-unknown");
 
     let compacted = format!("compacted the history up to revision {revision}");
     let wanted = [

@@ -125,7 +125,7 @@ fn doctor_checks_the_options_of_a_daemon_without_a_configuration_file() {
 fn the_list_of_elections_mentions_a_pause() {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let run = |line: &str| ctl(cluster.socket(0), &Vec::from_iter(line.split(' '))).1;
-    run("pause web --reason upgrade");
+    run("pause web --allow-unknown --reason upgrade");
     for line in ["elect --list", "elect web --list", "elect service/web --list"] {
         assert!(run(line).contains("upgrade"), "{line}");
     }

@@ -66,8 +66,8 @@ fn every_host_shows_when_a_timed_lock_ends() {
     }
     assert!(run(0, "top").contains("timed, ends in 1"));
     assert_shown("drain n2");
-    assert!(run(0, "pause nightly --wait 0s").contains("ignores the pause"));
-    let (status, _, notes) = ctl(cluster.socket(0), &["pause", "nightly"]);
+    assert!(run(0, "pause nightly --allow-unknown --wait 0s").contains("ignores the pause"));
+    let (status, _, notes) = ctl(cluster.socket(0), &["pause", "nightly", "--allow-unknown"]);
     assert!(status == Some(4) && notes.contains("ignores the pause"), "{notes}");
 }
 

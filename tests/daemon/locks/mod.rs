@@ -11,6 +11,7 @@ pub mod namespaces;
 pub mod never_two;
 pub mod once;
 mod outdated_tokens;
+mod pause_names;
 pub mod process_bound;
 pub mod running;
 pub mod rust_client;

@@ -99,7 +99,7 @@ fn one_voter_makes_all_members_wait_for_the_backup_across_restarts() {
         "services",
         "drain q2",
         "undrain q2",
-        "pause web",
+        "pause web --allow-unknown",
         "members transfer-leader q2",
     ] {
         ctl(&fleet.voters[0], line);
