@@ -3136,7 +3136,7 @@ components:
       properties:
         epoch: {"description":"The epoch that the jump has ended.","format":"int64","type":"integer"}
         from: {"description":"The last revision of that epoch in this history. Any later write of that epoch is lost.","format":"int64","type":"integer"}
-        lost_writes: {"description":"True if a member had writes that the cluster has lost. Revisions up to `from` may then have been issued twice.","type":"boolean"}
+        lost_writes: {"description":"True if the cluster has lost writes that a member had, or cannot rule that out. Revisions up to `from` may then have been issued twice.","type":"boolean"}
         to: {"description":"The revision at which the next epoch began.","format":"int64","type":"integer"}
       required: ["epoch","from","to","lost_writes"]
       type: "object"

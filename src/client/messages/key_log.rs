@@ -89,8 +89,8 @@ pub struct Jump {
     pub from: u64,
     /// The revision at which the next epoch began.
     pub to: u64,
-    /// True if a member had writes that the cluster has lost. Revisions up to `from` may then have
-    /// been issued twice.
+    /// True if the cluster has lost writes that a member had, or cannot rule that out. Revisions up
+    /// to `from` may then have been issued twice.
     pub lost_writes: bool,
 }
 

@@ -259,7 +259,7 @@ impl Replica {
         self.notice_leadership(at);
         self.notice_members(at);
         self.notice_lost_history(at);
-        self.follow_starts(at);
+        self.follow_starts(now);
         self.advance_new_epoch(now);
 
         // A leader responds to its own keepalives in the first step, and the second completes them.
@@ -497,6 +497,7 @@ impl Replica {
     fn peer_up(&mut self, now: Now, peer: NodeId) {
         self.compare_history(peer);
         self.note_hello(peer, now);
+        self.forget_unapplied_digests(peer);
         self.consider_new_epoch();
         self.raft.connected(now.instant, peer);
         if self.raft.leader() == Some(peer) {

@@ -165,6 +165,17 @@ impl Replica {
         }
     }
 
+    /// Forgets the digests of entries that this node has not applied, if a voter has connected. The
+    /// voters may have been rolled back, and other entries will then get those indexes.
+    pub(super) fn forget_unapplied_digests(&mut self, peer: NodeId) {
+        if self.raft.membership().is_voter(peer) {
+            let applied = self.view().machine.applied_index();
+            for digests in self.digests.known.values_mut() {
+                digests.retain(|&index, _| index <= applied);
+            }
+        }
+    }
+
     /// Starts a comparison of the current state, unless one was started within `interval`.
     pub(super) fn start_comparison(&mut self, now: Instant, interval: Span) {
         if self.digests.started.is_none_or(|(_, at)| now.since(at) >= interval) {

@@ -26,8 +26,8 @@ pub struct Gap {
     pub from: Revision,
     /// The revision at which the next epoch began. It has no changes.
     pub to: Revision,
-    /// True if a member had writes that this history lacks. Their revisions may have been issued
-    /// again before the jump.
+    /// True if a member had writes that this history lacks, or if a rise was too short to rule that
+    /// out. Their revisions may have been issued again before the jump.
     pub has_lost_writes: bool,
     /// True if the epoch went on after the gap. Format 9.
     pub is_rise: bool,

@@ -221,8 +221,12 @@ fn the_third_voter_makes_up_for_a_slow_clock() {
     put_snapshots_back(nodes);
     run_with_clock(&mut nodes[1], "-20m");
     start(&mut nodes[..1]);
+    nodes[0].put("k", "v").expect(201);
+    let meanwhile = version(&nodes[0]);
+
     start(&mut nodes[2..]);
     assert!(token(&nodes[0], "/v1/locks/l?for=1h") > issued);
+    assert_eq!(watch(&nodes[0], meanwhile).status, 410, "its revision may be a lost one too");
 }
 
 #[test]
@@ -257,7 +261,7 @@ fn numbers_from_the_future_are_reported() {
     node.kill();
     node.run();
     node.until_ready();
-    until_problem(node, "numbers_ahead", "ahead of this voter's clock until 20");
+    until_problem(node, "numbers_ahead", "ahead of this voter's clock for another 20 min");
 }
 
 /// Jumps must not carry the numbers ahead of the clock, or no rise could overtake them.

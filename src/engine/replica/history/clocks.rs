@@ -1,20 +1,21 @@
-//! Estimates the true time from the wall clocks of the voters.
+//! Estimates the true time from the wall clocks in the voters' hellos.
 //!
-//! The estimate is the latest time that a quorum of the clocks has reached, so no minority can push
-//! it ahead. But it follows a slow clock until enough other clocks are known.
+//! The estimate is the latest time that most of the known clocks have reached, so one fast clock
+//! among several never counts. But of two clocks it follows the slower one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd_base::{Instant, NodeId, Span, WallMillis};
+use quorumd_base::{Instant, NodeId, WallMillis};
 
 use crate::raft::Membership;
 
-/// An older reading may have drifted, or its clock may have been corrected since.
-const RECENT: Span = Span::from_secs(60);
+/// Clocks that differ by less both have the correct date.
+const TOLERANCE_MILLIS: u64 = 1_000;
 
-/// The last reading of each member's clock, and when it was taken. A learner may become a voter
-/// without another hello.
-#[derive(Debug, Default)]
+/// A reading of some members' clocks, and when each was taken.
+///
+/// A clock may be corrected or stand still after its reading, so none is kept for a later rise.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Clocks {
     readings: BTreeMap<NodeId, (WallMillis, Instant)>,
 }
@@ -24,33 +25,41 @@ impl Clocks {
         self.readings.insert(node, (wall, now));
     }
 
-    pub(super) fn retain(&mut self, is_known: impl Fn(&NodeId) -> bool) {
-        self.readings.retain(|node, _| is_known(node));
+    pub(super) fn keep_only(&mut self, nodes: &BTreeSet<NodeId>) {
+        self.readings.retain(|node, _| nodes.contains(node));
     }
 
-    pub(super) fn knows_all(&self, members: &Membership) -> bool {
-        members.voters().iter().all(|voter| self.readings.contains_key(voter))
-    }
-
-    /// Returns the estimate, or `None` if the known clocks are no quorum.
+    /// Returns the estimate, or `None` if only one of several voters' clocks is known.
     pub(super) fn time(&self, members: &Membership, now: Instant) -> Option<WallMillis> {
-        let shown = |&(wall, at): &(WallMillis, Instant)| {
-            WallMillis(wall.0.saturating_add(now.since(at).as_millis()))
-        };
-        let is_reached = |time: &WallMillis| {
-            members.is_quorum(|voter| self.readings.get(&voter).map(shown) >= Some(*time))
-        };
         let of_voters = self.readings.iter().filter(|(node, _)| members.is_voter(**node));
-        let of_voters = Vec::from_iter(of_voters.map(|(_, reading)| reading));
-        let time = of_voters.iter().copied().map(shown).filter(is_reached).max()?;
+        let shown =
+            of_voters.map(|(_, (wall, at))| wall.0.saturating_add(now.since(*at).as_millis()));
+        let mut times = Vec::from_iter(shown);
+        times.sort_unstable();
 
-        // Old readings only decide between recent ones.
-        let recent = of_voters.into_iter().filter(|(_, at)| now.since(*at) <= RECENT);
-        let mut recent = Vec::from_iter(recent.map(shown));
-        recent.sort_unstable();
-        match recent[..] {
-            [slowest, .., fastest] => Some(time.clamp(slowest, fastest)),
-            _ => Some(time),
-        }
+        let is_enough = times.len() > 1 || members.is_quorum(|it| self.readings.contains_key(&it));
+        is_enough.then(|| WallMillis(times[(times.len() - 1) / 2]))
     }
+
+    /// Adds the clock of a voter that was absent from a rise. Returns the new estimate if it shows
+    /// that the rise was too short.
+    pub(super) fn add_absent(
+        &mut self,
+        voter: NodeId,
+        wall: WallMillis,
+        members: &Membership,
+        now: Instant,
+    ) -> Option<WallMillis> {
+        if self.readings.contains_key(&voter) {
+            return None;
+        }
+        let before = self.time(members, now);
+        self.record(voter, wall, now);
+        self.time(members, now).filter(|&after| Some(earliest_correct(after)) > before)
+    }
+}
+
+/// Returns what another correct clock shows at least, while one shows `time`.
+pub(super) fn earliest_correct(time: WallMillis) -> WallMillis {
+    WallMillis(time.0.saturating_sub(TOLERANCE_MILLIS))
 }

@@ -4,15 +4,17 @@
 //! appends or confirms anything else, it looks for these reasons:
 //!
 //! - **A restart**, which voters cannot tell from a restore. The voters that have kept running are
-//!   no quorum (`starts.rs`). The numbers *rise* to the latest time that a quorum of the clocks has
+//!   no quorum (`starts.rs`). The numbers *rise* to the latest time that most of their clocks have
 //!   reached, which disturbs nobody (`state/rise.rs`).
+//! - **A rise that was too short**, if revisions have been issued since. They may repeat lost ones,
+//!   so the numbers *jump*, which ends the watches that may have mixed both histories.
 //! - **A long outage.** All voters that have connected to the leader have just started, and were
 //!   without a leader for over ten minutes by their own clocks. The numbers *jump* to the clock.
 //! - **A member with lost entries** (`lost.rs`). The numbers then jump above that member's,
 //!   whatever the clocks say.
 //!
-//! So one wrong clock among several neither causes a jump nor pushes the numbers ahead. A jump
-//! begins a new epoch. It ends no lock, and loses neither keys nor their history (`state/jump.rs`).
+//! So one wrong clock among several never pushes the numbers ahead. A jump begins a new epoch. It
+//! ends no lock, and loses neither keys nor their history (`state/jump.rs`).
 //!
 //! In format 8, nothing rises, and only a declared cluster jumps.
 
@@ -64,6 +66,9 @@ impl Replica {
     pub(crate) fn claim_absence(&mut self) {
         let since = self.options.last_contact.or(self.options.follows_clock.then_some(UNRECORDED));
         self.known_peers().set_absence(since.map(|since| Absence { since, until: since }));
+        if self.options.follows_clock {
+            self.starts.note_start(self.node);
+        }
     }
 
     /// Holds back requests if this node leads and may need a new epoch. Called when the leadership
@@ -137,18 +142,19 @@ impl Replica {
         self.new_epoch != NewEpoch::Settled
     }
 
-    fn has_rises(&self) -> bool {
+    pub(super) fn has_rises(&self) -> bool {
         self.options.follows_clock && Feature::Rises.is_in(self.view().machine.format())
     }
 
     fn decide_new_epoch(&mut self, now: Now) {
-        let restart = match self.judge_starts(now) {
+        let verdict = self.judge_starts(now);
+        let restart = match verdict {
             Verdict::Wait => return,
             Verdict::KeepNumbers => None,
-            Verdict::RiseTo(time) => Some(time),
+            Verdict::Repair(time) | Verdict::RiseTo(time) => Some(time),
         };
         let may_jump = self.has_rises() || self.known_peers().is_declared();
-        let jump = self.needed_jump(now.wall, restart.filter(|_| self.has_rises()));
+        let jump = self.needed_jump(now.wall, restart.filter(|_| self.has_rises()), verdict);
 
         match (jump.filter(|_| may_jump), restart) {
             (Some(jump), _) => {
@@ -189,10 +195,17 @@ impl Replica {
     }
 
     /// Returns the jump that is needed, which goes at least as far as a rise at `restart`.
-    fn needed_jump(&self, wall: WallMillis, restart: Option<WallMillis>) -> Option<Operation> {
+    fn needed_jump(
+        &self,
+        wall: WallMillis,
+        restart: Option<WallMillis>,
+        verdict: Verdict,
+    ) -> Option<Operation> {
         let view = self.view();
         let (epoch, first_revision) = (view.machine.epoch(), view.machine.epoch_revision());
         let own_revision = view.machine.revision();
+        let has_issued = view.machine.rises().last().is_none_or(|rise| rise.to < own_revision);
+        let may_have_repeated = has_issued && matches!(verdict, Verdict::Repair(_));
         drop(view);
 
         // An earlier jump may have left a member's numbers behind already.
@@ -200,7 +213,8 @@ impl Replica {
         let lost = lost.filter(|(other, revision)| *other >= epoch || *revision > first_revision);
         let lost = lost.reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)));
         let outage_end = self.end_of_long_outage(wall);
-        if lost.is_none() && outage_end.is_none() {
+        let has_lost_writes = lost.is_some() || may_have_repeated;
+        if !has_lost_writes && outage_end.is_none() {
             return None;
         }
 
@@ -211,7 +225,7 @@ impl Replica {
             let known = revision.max(own_revision);
             start.towards(wall, known).after(epoch, known)
         });
-        start.is_exact().then_some(Operation::Jump { start, has_lost_writes: lost.is_some() })
+        start.is_exact().then_some(Operation::Jump { start, has_lost_writes })
     }
 
     /// Returns the time on the slowest clock, if all voters that have connected were long absent.

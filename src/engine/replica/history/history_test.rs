@@ -7,7 +7,7 @@ use crate::replica::tests::cluster::{Cluster, blank_log, hello, lock, put};
 use crate::replica::{Event, Options, Recovery, Replica, RequestError, UnavailableReason};
 use crate::state::{Operation, Outcome, QueueKind, QueueName};
 use crate::storage::RecoveredLog;
-use crate::wire::{FORMAT, Genesis, HelloAnswer};
+use crate::wire::{DigestReport, FORMAT, Genesis, HelloAnswer, PeerMessage};
 
 const SECOND: Span = Span::from_secs(1);
 const HOUR: u64 = 3_600_000;
@@ -540,6 +540,7 @@ impl Cluster {
 #[test]
 fn a_rolling_restart_causes_no_rise() {
     let mut cluster = settled();
+    cluster.set_clocks([SOON, SOON - 3_000, SOON]);
     let rises = cluster.rises(NodeId(1));
     for node in ALL.into_iter().cycle().take(7) {
         // The leader is one of them, and is replaced while it is away.
@@ -590,6 +591,7 @@ fn a_rise_that_has_followed_a_slow_clock_is_repeated_when_the_third_voter_connec
             cluster.paused.insert(NodeId(3));
             cluster.restart_with(&ALL, &following_clock());
             assert!(cluster.token("a") < revision_at(SOON), "nobody waits for the third voter");
+            let epoch = cluster.epoch();
 
             if changes_leader {
                 cluster.event(cluster.leader_among(&[1, 2]).unwrap(), Event::TransferLeadership);
@@ -598,8 +600,49 @@ fn a_rise_that_has_followed_a_slow_clock_is_repeated_when_the_third_voter_connec
             cluster.paused.clear();
             cluster.connect_all();
             cluster.assert_has_risen(NodeId(1));
+            assert!(cluster.epoch() > epoch, "a watch may have seen that token in both histories");
         }
     }
+}
+
+#[test]
+fn a_clock_that_has_been_corrected_since_its_hello_does_not_count() {
+    for wrong in [THEN - HOUR, SOON + HOUR] {
+        let mut cluster = settled();
+        cluster.set_clocks([SOON, wrong, SOON]);
+        cluster.paused.insert(NodeId(2));
+        cluster.advance(Span::from_secs(5));
+        cluster.paused.clear();
+        cluster.restart_with(&[NodeId(2)], &following_clock());
+        cluster.write(NodeId(2), "k", "old");
+
+        cluster.set_clocks([wrong, SOON, SOON]);
+        cluster.paused.insert(NodeId(2));
+        cluster.restart_with(&ALL[..2], &following_clock());
+        cluster.write(NodeId(3), "k", "old");
+        cluster.paused.clear();
+        cluster.connect_all();
+        cluster.assert_has_risen(NodeId(3));
+    }
+}
+
+#[test]
+fn digests_of_lost_entries_do_not_stop_a_voter_that_has_kept_running() {
+    let mut cluster = settled();
+    let running = cluster.leader().unwrap();
+    let others = Vec::from_iter(ALL.into_iter().filter(|node| *node != running));
+    let index = cluster.replicas[&running].raft().last_index().next();
+    for (&from, later) in others.iter().flat_map(|from| (0..4).map(move |later| (from, later))) {
+        let report = DigestReport { index: Index(index.get() + later), digest: 7 };
+        cluster.event(running, Event::PeerMessage { from, message: PeerMessage::Digest(report) });
+    }
+
+    cluster.paused.insert(others[1]);
+    cluster.restart_with(&others[..1], &following_clock());
+    cluster.advance(Span::from_secs(5));
+    let agreed = cluster.replicas[&running].status().digests_agreed;
+    assert!((index.get()..index.get() + 4).contains(&agreed.get()), "{agreed} after {index}");
+    assert!(!cluster.replicas[&running].stopped);
 }
 
 #[test]

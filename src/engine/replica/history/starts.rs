@@ -4,28 +4,26 @@
 //! that were committed with its help. So a leader trusts its log only if *running* voters vouch
 //! for it. **The numbers rise unless these voters are a quorum.** Silence vouches for nothing:
 //!
-//! - A new leader counts its votes, including those that arrive just after it has won.
+//! - A new leader counts its votes, including those that arrive just after it has won. A voter that
+//!   merely follows it may have had a committed entry that the leader has overwritten.
 //! - A leader to which a started voter connects counts the responses to a new round of heartbeats.
 //!   The other voters may have replaced it while it was paused.
 //!
 //! A node counts a voter as running again once the node has caught up since that voter's hello,
 //! because it then has all that the voter may have forgotten. So a rolling restart causes no rise.
 //!
-//! A rise that has followed a slow clock may be too short. It is repeated when another voter
-//! connects, and shows that the time is later (`clocks.rs`).
+//! A rise that has followed a slow clock may be too short. It is *repaired* when a voter that
+//! was absent from it connects, and shows that the time is later (`clocks.rs`).
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{Index, Instant, NodeId, ReadContext, Term, WallMillis, lock, mutant};
+use quorumd_base::{Index, Instant, NodeId, ReadContext, Term, WallMillis, mutant};
 
-use super::clocks::Clocks;
+use super::clocks::{Clocks, earliest_correct};
 use crate::raft::{Body, Campaign, Message};
 use crate::replica::{Now, Replica};
 
-/// Clocks that differ by less both have the correct date.
-const TOLERANCE_MILLIS: u64 = 1_000;
-
-/// What this node knows about the starts of the other voters.
+/// What this node knows about the starts of the voters.
 #[derive(Debug, Default)]
 pub(crate) struct Starts {
     /// The voters that have started since this node last began to catch up.
@@ -36,9 +34,16 @@ pub(crate) struct Starts {
     /// The voters that have voted for this node in a term.
     votes: (Term, BTreeSet<NodeId>),
     trust: Trust,
+    /// The clocks of the voters that have started, or of all if this node has.
     clocks: Clocks,
-    /// A time that the numbers must reach, if an earlier rise may have been too short.
-    owed: Option<WallMillis>,
+    /// True if a leader was elected since these starts, so that the numbers may have risen.
+    has_seen_election: bool,
+    /// The clocks that the last rise could follow.
+    last_rise: Option<Clocks>,
+    /// The time that an absent voter has shown, if the last rise was too short for it.
+    repair: Option<WallMillis>,
+    /// The time of a rise that the cluster's format has not allowed.
+    postponed: Option<WallMillis>,
 }
 
 /// A follower's read for the voters in [`Starts::covered`].
@@ -75,26 +80,38 @@ pub(super) enum Verdict {
     Wait,
     KeepNumbers,
     RiseTo(WallMillis),
+    /// An earlier rise should have gone to this time.
+    Repair(WallMillis),
 }
 
 impl Starts {
+    pub(super) fn note_start(&mut self, voter: NodeId) {
+        self.new.insert(voter);
+    }
+
+    fn has_started(&self, voter: NodeId) -> bool {
+        self.new.contains(&voter) || self.covered.contains(&voter)
+    }
+
     /// Returns true if the leader has something to decide.
     pub(super) fn need_verdict(&self) -> bool {
         !self.new.is_empty() || !matches!(self.trust, Trust::Vouched)
     }
 
     pub(super) fn owes_rise(&self) -> bool {
-        self.owed.is_some()
+        self.repair.is_some() || self.postponed.is_some()
     }
 
     /// Remembers a rise that the cluster's format does not allow yet.
     pub(super) fn postpone_rise(&mut self, to: WallMillis) {
-        self.owed = self.owed.max(Some(to));
+        self.postponed = Some(to);
     }
 
     /// Notes that this node has all entries that the covered voters may have forgotten.
     pub(super) fn caught_up(&mut self) {
         self.covered.clear();
+        self.clocks.keep_only(&self.new);
+        self.has_seen_election = false;
         self.catch_up = CatchUp::Idle;
     }
 
@@ -126,34 +143,25 @@ impl Replica {
         }
         let Some(claim) = self.known_peers().claims().get(&peer).cloned() else { return };
 
-        // A member of 0.8.0 tells its time only with an absence.
-        if let Some(wall) = claim.clock.or(claim.absence.map(|absence| absence.until)) {
-            self.note_clock(peer, wall, now);
-        }
-        if claim.absence.is_some() && self.raft.membership().is_voter(peer) {
-            self.starts.new.insert(peer);
+        let has_started = claim.absence.is_some() && self.raft.membership().is_voter(peer);
+        if has_started {
+            self.starts.note_start(peer);
             self.ask_running_voters(now.instant);
         }
-    }
 
-    fn note_clock(&mut self, peer: NodeId, wall: WallMillis, now: Now) {
-        let (members, clocks) = (self.raft.membership(), &mut self.starts.clocks);
-        let known_peers = lock(&self.known_peers);
-        clocks.retain(|node| *node == self.node || known_peers.claims().contains_key(node));
-        drop(known_peers);
+        // A member of 0.8.0 tells its time only with an absence.
+        let Some(wall) = claim.clock.or(claim.absence.map(|absence| absence.until)) else { return };
+        if has_started || self.starts.has_started(self.node) {
+            self.starts.clocks.record(peer, wall, now.instant);
+        }
 
-        let may_have_risen = self.caught_up || self.leadership.leads;
-        let is_open = may_have_risen && !clocks.knows_all(members);
-        let before = clocks.time(members, now.instant).filter(|_| is_open);
-
-        clocks.record(self.node, now.wall, now.instant);
-        clocks.record(peer, wall, now.instant);
-        let after = clocks.time(members, now.instant);
-        let least = after.map(|time| WallMillis(time.0.saturating_sub(TOLERANCE_MILLIS)));
         mutant!(SlowRiseStands, return);
-        if before.is_some() && least > before {
+        let members = self.raft.membership();
+        if let Some(clocks) = self.starts.last_rise.as_mut().filter(|_| members.is_voter(peer))
+            && let Some(time) = clocks.add_absent(peer, wall, members, now.instant)
+        {
             // A follower remembers this too, in case the leader fails first.
-            self.starts.owed = self.starts.owed.max(least);
+            self.starts.repair = Some(time);
         }
     }
 
@@ -204,6 +212,7 @@ impl Replica {
     /// Judges the election that this node has won, if it has. Called when the leadership changes.
     pub(crate) fn judge_election(&mut self, now: Instant) {
         self.starts.begin_again();
+        self.starts.has_seen_election = !self.starts.new.is_empty();
         let is_judged = self.leadership.leads && self.options.follows_clock;
         self.starts.trust = if is_judged && !self.is_elected_by_running() {
             Trust::Elected { deadline: now + self.options.raft.heartbeat_interval }
@@ -225,11 +234,10 @@ impl Replica {
 
     /// Returns true if this node and the voters that vouch for it are a quorum of running voters.
     fn is_running_quorum(&self, vouches: impl Fn(NodeId) -> bool) -> bool {
-        let Starts { new, covered, .. } = &self.starts;
         let is_running = self.known_peers().claim().absence.is_none();
         self.raft.membership().is_quorum(|voter| match voter == self.node {
             true => is_running,
-            false => vouches(voter) && !new.contains(&voter) && !covered.contains(&voter),
+            false => vouches(voter) && !self.starts.has_started(voter),
         })
     }
 
@@ -256,19 +264,27 @@ impl Replica {
             Trust::Asking { .. } | Trust::Elected { .. } | Trust::Lacking => false,
         };
 
-        let is_behind = self.starts.owed.take().filter(|&owed| self.is_behind_time(owed));
-        let Starts { new, covered, trust, clocks, .. } = &mut self.starts;
-        *trust = Trust::Vouched;
-        covered.append(new);
-        if is_vouched && is_behind.is_none() {
-            return Verdict::KeepNumbers;
-        }
+        self.starts.trust = Trust::Vouched;
+        self.starts.covered.append(&mut self.starts.new);
+        let time = if is_vouched { None } else { self.note_rise(now) };
 
+        // These stay until the numbers have risen, because this leader's entry may be lost.
+        let repair = self.starts.repair.filter(|&it| self.is_behind_time(earliest_correct(it)));
+        let postponed = self.starts.postponed.filter(|&it| self.is_behind_time(it));
+        (self.starts.repair, self.starts.postponed) = (repair, postponed);
+
+        match time.max(postponed).max(repair) {
+            None => Verdict::KeepNumbers,
+            Some(time) if repair.is_some() && self.has_rises() => Verdict::Repair(time),
+            Some(time) => Verdict::RiseTo(time),
+        }
+    }
+
+    /// Remembers the clocks that are known at a rise, and returns the time that they show.
+    fn note_rise(&mut self, now: Now) -> Option<WallMillis> {
+        let clocks = self.starts.last_rise.insert(self.starts.clocks.clone());
         clocks.record(self.node, now.wall, now.instant);
-        let time = clocks.time(self.raft.membership(), now.instant).max(is_behind);
-        // The next leader needs this, if this one's entry is lost.
-        self.starts.owed = is_behind;
-        time.map_or(Verdict::KeepNumbers, Verdict::RiseTo)
+        clocks.time(self.raft.membership(), now.instant)
     }
 
     /// Returns true if the voter has recently responded to this leader.
@@ -277,9 +293,13 @@ impl Replica {
     }
 
     /// Lets a follower catch up after voters have started.
-    pub(crate) fn follow_starts(&mut self, now: Instant) {
+    pub(crate) fn follow_starts(&mut self, now: Now) {
         match self.starts.catch_up {
             CatchUp::Confirmed(index) if self.view().machine.applied_index() >= index => {
+                // Without a second clock, a follower could not tell a short rise from none.
+                if self.starts.has_seen_election && self.note_rise(now).is_none() {
+                    self.starts.last_rise = None;
+                }
                 self.starts.caught_up();
             }
             CatchUp::Confirmed(_) | CatchUp::Requested(_) => return,
@@ -290,7 +310,7 @@ impl Replica {
         }
 
         let context = self.next_context();
-        if self.raft.read(now, context).is_ok() {
+        if self.raft.read(now.instant, context).is_ok() {
             let Starts { new, covered, catch_up, .. } = &mut self.starts;
             covered.append(new);
             *catch_up = CatchUp::Requested(context);

@@ -202,19 +202,7 @@ fn needed_permissions(
         }
         Operation::Claim(claim) => vec![queue(&claim.queue)],
         Operation::Requeue { queue: name, .. } => vec![queue(name)],
-        // A leader does this on its own.
-        Operation::Compact { .. }
-        | Operation::Jump { .. }
-        | Operation::RaiseFormat { .. }
-        | Operation::Rise { .. }
-        | Operation::StartEpoch { .. }
-            if origin.leads =>
-        {
-            Vec::new()
-        }
-        Operation::Release { token, .. } if origin.leads && machine.is_late_holder(*token) => {
-            Vec::new()
-        }
+        _ if origin.leads && is_leaders_own(operation, machine) => Vec::new(),
         Operation::AbortRestore { .. }
         | Operation::Audit { .. }
         | Operation::BeginRestore { .. }
@@ -274,6 +262,19 @@ fn needed_permissions(
         | Operation::RevokeWithCause { .. }
         | Operation::TakeOverLeases { .. } => revoked(origin, operation, machine),
         Operation::Txn(txn) => written(txn),
+    }
+}
+
+/// Returns true if a leader does this on its own.
+fn is_leaders_own(operation: &Operation, machine: &StateMachine) -> bool {
+    match operation {
+        Operation::Compact { .. }
+        | Operation::Jump { .. }
+        | Operation::RaiseFormat { .. }
+        | Operation::Rise { .. }
+        | Operation::StartEpoch { .. } => true,
+        Operation::Release { token, .. } => machine.is_late_holder(*token),
+        _ => false,
     }
 }
 

@@ -93,14 +93,17 @@ pub(in crate::api) fn of_host(
 /// A rise goes only as far as the voters' clocks, so it does nothing for numbers beyond them.
 fn numbers_ahead(node: &Node, status: &NodeStatus) -> Option<HealthNote> {
     let reached = EpochStart::time_at(node.view().machine.revision());
-    let is_ahead = reached.since(Clock.now().wall) > NUMBERS_LEAD_MAX.as_millis();
-    if !is_ahead || !status.replica.membership.is_voter(status.replica.node) {
+    let lead_ms = reached.since(Clock.now().wall);
+    if lead_ms <= NUMBERS_LEAD_MAX.as_millis()
+        || !status.replica.membership.is_voter(status.replica.node)
+    {
         return None;
     }
+    let minutes = lead_ms.div_ceil(60_000);
     let end = Timestamp::from_millisecond(i64::try_from(reached.0).ok()?).ok()?;
     Some(HealthCode::NumbersAhead.note(format!(
-        "revisions and tokens are ahead of this voter's clock until {end:.0}: the clock is behind, \
-         or the voters once ran with a date in the future"
+        "revisions and tokens are ahead of this voter's clock for another {minutes} min, until it \
+         shows {end:.0}: the clock is behind, or the voters once ran with a date in the future"
     )))
 }
 
