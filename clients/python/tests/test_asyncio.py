@@ -203,6 +203,23 @@ class Gather(Case, unittest.IsolatedAsyncioTestCase):
         for body in caught, in_a_task, nested, in_a_sibling, timed_out:
             await self.assert_ends_first("lock", body)
 
+    async def test_a_child_can_end_the_block(self) -> None:
+        stack = contextlib.AsyncExitStack()
+        await stack.enter_async_context(self.aio.lock(self.name, ttl=3600))
+        has_failed = asyncio.Event()
+
+        async def close() -> None:
+            await has_failed.wait()
+            await stack.aclose()
+
+        closing = asyncio.create_task(close())
+        with self.assertRaises(KeyError):
+            await asyncio.gather(closing, fail())
+        has_failed.set()
+        await asyncio.wait([closing], timeout=PATIENCE)
+        self.assertIsNone(closing.result())
+        until(lambda: not self.is_held())
+
     async def test_a_loss_waits_for_the_children_too(self) -> None:
         with self.assertRaises(quorumd.HoldLost):
             async with self.aio.lock(self.name, ttl=3600) as hold:

@@ -2,7 +2,9 @@
 
 import queue
 import signal
+import socket
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlencode
 
 import quorumd
 from harness import ODD_NAMES, PATIENCE, Case, members_only, some, stopped, until
@@ -71,6 +73,15 @@ class Holds(Case):
             self.assertEqual(losses.get(timeout=PATIENCE), hold.changed().loss)
             self.assertEqual(hold.remaining(), 0)
             self.assertRaises(quorumd.HoldLost, hold.check)
+
+    def test_the_loss_after_a_takeover_names_it(self) -> None:
+        with self.assertRaises(quorumd.HoldLost), self.client.lock(self.name, ttl=5) as hold:
+            with socket.socket(socket.AF_UNIX) as operator:
+                operator.connect(str(self.node.home / "s"))
+                query = urlencode({"lock": self.name, "token": hold.token})
+                operator.sendall(f"POST /v1/takeover?{query} HTTP/1.1\r\nHost: q\r\n\r\n".encode())
+                self.assertIn(b" 200 ", operator.recv(100))
+            self.assertIn("an operator has taken", some(hold.lost(PATIENCE)).reason)
 
     def test_a_loss_does_not_hide_the_error_of_the_block(self) -> None:
         with self.assertRaises(KeyError), self.client.lead(self.name) as hold:

@@ -53,6 +53,12 @@ class TimedLocks(Case):
             self.assertRaises(quorumd.HoldLost, lock.release)
         lock.release()
 
+    def test_a_takeover_that_an_extension_has_found_is_no_overrun(self) -> None:
+        lock = self.client.lock_for(self.name, 3600)
+        self.other.release_lock(self.name, lock.token)
+        self.assertRaises(quorumd.LockNotHeld, lock.extend, 1)
+        self.assertRaisesRegex(quorumd.HoldLost, "somebody else", lock.release)
+
     def test_an_extension_never_shortens_or_acquires(self) -> None:
         lock = self.client.lock_for(self.name, PATIENCE)
         lock.extend(10 * PATIENCE)

@@ -42,6 +42,8 @@ class Validity(abc.ABC):
         self._state = HoldState(condition="held", valid_until=valid_until)
         self.latest_deadline = valid_until
         """The latest lease deadline that the program can have seen. A loss does not lower it."""
+        self.expiry = EXPIRED
+        """The loss at the deadline, which names a takeover once that is known."""
         self._listeners: list[Callable[[], None]] = []
         # Reentrant, because a signal handler may use the `Hold`.
         self._mutex = native_thread.RLock()
@@ -64,7 +66,8 @@ class Validity(abc.ABC):
             old = self._state
             if old.loss:
                 return old
-            new = _lost(old, EXPIRED) if now() >= old.valid_until - self.grace else change(old)
+            is_over = now() >= old.valid_until - self.grace
+            new = _lost(old, self.expiry) if is_over else change(old)
             if new != old:
                 self.latest_deadline = max(self.latest_deadline, new.valid_until)
                 self._state = new
@@ -113,7 +116,7 @@ class Standing(Validity):
 
 def _lost(state: HoldState, loss: Loss) -> HoldState:
     # Only after an expiry do others still have to wait.
-    valid_until = state.valid_until if loss is EXPIRED else min(state.valid_until, now())
+    valid_until = state.valid_until if loss.kind == "expired" else min(state.valid_until, now())
     return HoldState(condition="lost", valid_until=valid_until, reason=loss.reason, loss=loss)
 
 
@@ -222,6 +225,8 @@ class Follower:
         state = message.get("state")
         if state in HOLDING and message["token"] == self._token:
             self._reported_risk = message.get("reason", "") if state == "at_risk" else None
+            if message.get("taken_over"):
+                self._standing.expiry = replace(EXPIRED, reason=message["reason"])
             # The message may have waited in a buffer, so its time only triggers a new confirmation.
             until = now() + trusted_seconds(message["valid_for_ms"])
             if until - self._standing.state().valid_until > self._lease.confirm_every:

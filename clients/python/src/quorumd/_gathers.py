@@ -128,4 +128,6 @@ class Block:
 
 
 def _running_children(gather: Any) -> list[asyncio.Future[Any]]:
-    return [child for child in gather._children if not child.done()]
+    """The task that ends the block may be a child itself, if it closes an `AsyncExitStack`."""
+    own = asyncio.current_task()
+    return [child for child in gather._children if not child.done() and child is not own]

@@ -93,6 +93,7 @@ class AsyncTimedLock:
         self._pid = os.getpid()
         self._is_released = False
         self._block: Block | None = None
+        self._early_end: Loss | None = None
 
     def __repr__(self) -> str:
         return f"<TimedLock token={self.token} remaining={self.remaining():.3f}>"
@@ -124,6 +125,7 @@ class AsyncTimedLock:
                 return
             except Error as error:
                 if error.code == _NOT_HELD:
+                    self._early_end = _TAKEN if self.remaining() else self._early_end
                     self._valid_until = 0.0
                 await retries.pause_or_raise(error)
 
@@ -162,7 +164,7 @@ class AsyncTimedLock:
         if not self._is_active():
             return None
 
-        loss = None if self.remaining() else _OVERRUN
+        loss = None if self.remaining() else self._early_end or _OVERRUN
         with contextlib.suppress(Error):  # The lock ends by itself.
             loss = await self._release(self._call("DELETE"), now() + LEAVE_WITHIN) or loss
         return loss
