@@ -485,6 +485,30 @@ impl Txn {
             TxnOperation::Txn(txn) => txn.writes(),
         })
     }
+
+    /// Returns the number of transactions inside of each other.
+    pub fn depth(&self) -> usize {
+        let nested = self.then.iter().chain(&self.or_else).map(|operation| match operation {
+            TxnOperation::Txn(txn) => txn.depth(),
+            _ => 0,
+        });
+        1 + nested.max().unwrap_or(0)
+    }
+
+    /// Returns the length of the longer list, with the comparisons and operations of its nested
+    /// transactions.
+    pub fn longest_list(&self) -> usize {
+        fn length(list: &[TxnOperation]) -> usize {
+            let inside = list.iter().map(|operation| match operation {
+                TxnOperation::Txn(txn) => {
+                    txn.compares.len() + length(&txn.then) + length(&txn.or_else)
+                }
+                _ => 0,
+            });
+            list.len() + inside.sum::<usize>()
+        }
+        length(&self.then).max(length(&self.or_else))
+    }
 }
 
 /// One comparison of a transaction. Every field of a key that does not exist is zero, except that a

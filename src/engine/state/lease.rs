@@ -267,7 +267,7 @@ impl StateMachine {
 
     /// Applies `Operation::GrantChosenLease`. The id of a numbered lease stays taken after its end,
     /// because its holder relies on a failing keepalive to learn that its locks are gone.
-    pub(super) fn grant_chosen(
+    pub(super) fn grant_as(
         &mut self,
         request: RequestId,
         id: LeaseId,

@@ -24,7 +24,7 @@ use super::queue::history::{EndCause, EndReason, Holds};
 use super::usage::QueueUsage;
 use super::{
     Applied, Author, Command, Event, Gap, LeaseChange, Meta, Operation, Outcome, QueueName,
-    Refusal, RevisionEvents, Stamp, TakenOverBy, UnsavedRows,
+    Refusal, RevisionEvents, Stamp, UnsavedRows,
 };
 
 /// The replicated state of a cluster at one applied index.
@@ -232,7 +232,6 @@ impl StateMachine {
 
     fn execute(&mut self, command: &Command, out: &mut Effects) -> Outcome {
         let request = command.request;
-        let taker = |uid: &u32| TakenOverBy { node: command.owner().node, uid: *uid };
         match &command.operation {
             Operation::AbortRestore { id } => self.abort_restore(*id),
             Operation::Acquire(acquire) => self.acquire(command.owner(), acquire, out),
@@ -265,9 +264,7 @@ impl StateMachine {
             Operation::Forgo { queue, token, generation } => {
                 self.forgo(request, queue, *token, *generation, out)
             }
-            Operation::GrantChosenLease { id, lease } => {
-                self.grant_chosen(request, *id, lease, out)
-            }
+            Operation::GrantChosenLease { id, lease } => self.grant_as(request, *id, lease, out),
             Operation::GrantLease(lease) => self.grant(command.owner(), lease, out),
             Operation::Jump { start, has_lost_writes } => self.jump(*start, *has_lost_writes),
             Operation::Lapse { queue, token, generation, .. } => {
@@ -296,10 +293,10 @@ impl StateMachine {
             Operation::Rise { revision } => self.rise(*revision),
             Operation::StartEpoch { start } => self.start_epoch(*start, out),
             Operation::TakeOverEntry { queue, token, by } => {
-                self.take_over_entry(queue, *token, taker(by), out)
+                self.take_over_entry(queue, *token, command.taker(*by), out)
             }
             Operation::TakeOverLeases { leases, by, spares_queues } => {
-                self.take_over_leases(leases, taker(by), *spares_queues, out)
+                self.take_over_leases(leases, command.taker(*by), *spares_queues, out)
             }
             Operation::Txn(txn) => self.txn(txn, out),
             Operation::Withdraw { queue, token } => self.withdraw(request, queue, *token, out),

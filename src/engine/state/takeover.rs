@@ -15,7 +15,8 @@ use quorumd_base::{LeaseId, NodeId, Token};
 
 use super::machine::Effects;
 use super::{
-    Claim, Lease, Operation, Outcome, QueueKind, QueueName, Refusal, StateMachine, parse_queue_key,
+    Claim, Command, Lease, Operation, Outcome, QueueKind, QueueName, Refusal, StateMachine,
+    parse_queue_key,
 };
 
 /// Who has taken a lease over.
@@ -31,6 +32,13 @@ impl Lease {
     /// Returns true if an operator has taken the lease over, so that it gets no more time.
     pub fn is_taken_over(&self) -> bool {
         self.taken_over_by.is_some()
+    }
+}
+
+impl Command {
+    /// Returns who takes over with this command, as the user `uid`.
+    pub(super) fn taker(&self, uid: u32) -> TakenOverBy {
+        TakenOverBy { node: self.owner().node, uid }
     }
 }
 

@@ -379,28 +379,14 @@ message! {
 /// Otherwise one entry could do almost any amount of work. Also errors if the transactions are
 /// nested too deeply, because the outcome must be readable too.
 fn check_txn(txn: Txn) -> Result<Txn, WireError> {
-    if depth(&txn) > limits::TXN_DEPTH_MAX {
+    if txn.depth() > limits::TXN_DEPTH_MAX {
         return Err(WireError::Malformed("too many nested transactions"));
     }
     let limit = limits::TXN_NESTED_OPERATIONS_MAX;
-    match txn.then.iter().map(size).sum::<usize>().max(txn.or_else.iter().map(size).sum()) > limit {
+    match txn.longest_list() > limit {
         true => Err(WireError::TooLong { limit }),
         false => Ok(txn),
     }
-}
-
-fn depth(txn: &Txn) -> usize {
-    let nested = txn.then.iter().chain(&txn.or_else).map(|operation| match operation {
-        TxnOperation::Txn(txn) => depth(txn),
-        _ => 0,
-    });
-    1 + nested.max().unwrap_or(0)
-}
-
-/// Returns the number of operations and comparisons.
-fn size(operation: &TxnOperation) -> usize {
-    let TxnOperation::Txn(txn) = operation else { return 1 };
-    1 + txn.compares.len() + txn.then.iter().chain(&txn.or_else).map(size).sum::<usize>()
 }
 
 one_of! {

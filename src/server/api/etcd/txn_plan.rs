@@ -58,24 +58,9 @@ fn check_size(txn: &Txn, format: u32) -> Result<(), Fault> {
         false => limits::TXN_OPERATIONS_MAX,
     };
     let fits = txn.compares.len() <= limits::TXN_OPERATIONS_MAX
-        && count(&txn.then).max(count(&txn.or_else)) <= max
-        && depth(txn) <= limits::TXN_DEPTH_MAX;
+        && txn.longest_list() <= max
+        && txn.depth() <= limits::TXN_DEPTH_MAX;
     if fits { Ok(()) } else { Err(TOO_MANY_OPERATIONS) }
-}
-
-fn nested(operation: &TxnOperation) -> Option<&Txn> {
-    if let TxnOperation::Txn(txn) = operation { Some(txn) } else { None }
-}
-
-/// Returns the number of operations, with the comparisons and operations of nested transactions.
-fn count(operations: &[TxnOperation]) -> usize {
-    let inside = |txn: &Txn| txn.compares.len() + count(&txn.then) + count(&txn.or_else);
-    operations.len() + operations.iter().filter_map(nested).map(inside).sum::<usize>()
-}
-
-/// Returns the number of transactions inside of each other.
-fn depth(txn: &Txn) -> usize {
-    1 + txn.then.iter().chain(&txn.or_else).filter_map(nested).map(depth).max().unwrap_or(0)
 }
 
 struct Planner<'a> {
@@ -171,7 +156,9 @@ impl Planner<'_> {
     ) -> Result<(), Fault> {
         let compares = read_compares(request)?;
         let operations = if self.all_hold(compares.clone())? {
-            compares.into_iter().for_each(|compare| self.assume(compare));
+            for compare in compares {
+                self.assume(self.without_value(compare)?);
+            }
             &request.success
         } else {
             self.assume(self.cause_of_failure(compares)?);
@@ -184,6 +171,17 @@ impl Planner<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns a comparison that implies one which holds now. A copy of its value could double the
+    /// size of the entry.
+    fn without_value(&self, compare: Compare) -> Result<Compare, Fault> {
+        if let (Selection::Key(key), CompareField::Value(_)) = (&compare.keys, &compare.field)
+            && let Some(record) = self.machine.get(key, None)?
+        {
+            return Ok(unchanged(compare.keys, record.mod_revision));
+        }
+        Ok(compare)
     }
 
     /// Returns a comparison that holds now, and only while one of `compares` fails.
