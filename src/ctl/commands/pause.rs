@@ -188,7 +188,9 @@ async fn refusal(client: &Client, known: &KnownWork, name: &[u8]) -> Failure {
     let queues = [Queue::Election, Queue::Lock].map(|queue| queue(Bytes::copy_from_slice(name)));
     if let Ok(Some(First::Holder(place))) = first_entry(client, &queues).await {
         message += &format!(": stop its holder instead, which is {}", entry_line(&place));
+        return Failure::new(NOT_FOUND, message);
     }
+    message += ", and plain or timed locks never do";
     if let Some(id) = known.nearest(name) {
         let nearest = escaped(id.name.as_bytes());
         message += &format!("; the nearest name is that of the {} \"{nearest}\"", id.kind);
