@@ -90,6 +90,7 @@ impl Replica {
             return false;
         }
         self.admission.applied(&command.request);
+        self.note_raised_numbers(&command.operation);
         if index > self.own_membership.joined {
             self.published.audit.extend(audit::record(index, stamp, &command, takeovers, &applied));
         }

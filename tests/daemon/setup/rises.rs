@@ -233,8 +233,8 @@ fn the_third_voter_makes_up_for_a_slow_clock() {
 #[ignore = "slow"]
 fn a_rolling_restart_causes_no_rise() {
     let mut hosts = three_voters();
-    let rises = |node: &Node| node.get("/v1/jumps").expect(200).json()["rises"].take();
-    let before = rises(&hosts.nodes[0]);
+    let gaps = |node: &Node| node.get("/v1/jumps").expect(200).json();
+    let before = gaps(&hosts.nodes[0]);
     for node in [0, 1, 2, 1, 0] {
         hosts.nodes[node].stop();
         start(&mut hosts.nodes[node..=node]);
@@ -244,7 +244,7 @@ fn a_rolling_restart_causes_no_rise() {
             version(node);
         }
     }
-    assert_eq!(rises(&hosts.nodes[0]), before);
+    assert_eq!(gaps(&hosts.nodes[0]), before);
 }
 
 #[test]

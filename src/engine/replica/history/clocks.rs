@@ -9,9 +9,6 @@ use quorumd_base::{Instant, NodeId, WallMillis};
 
 use crate::raft::Membership;
 
-/// Clocks that differ by less both have the correct date.
-const TOLERANCE_MILLIS: u64 = 1_000;
-
 /// A reading of some members' clocks, and when each was taken.
 ///
 /// A clock may be corrected or stand still after its reading, so none is kept for a later rise.
@@ -23,6 +20,10 @@ pub(super) struct Clocks {
 impl Clocks {
     pub(super) fn record(&mut self, node: NodeId, wall: WallMillis, now: Instant) {
         self.readings.insert(node, (wall, now));
+    }
+
+    pub(super) fn knows(&self, node: NodeId) -> bool {
+        self.readings.contains_key(&node)
     }
 
     pub(super) fn keep_only(&mut self, nodes: &BTreeSet<NodeId>) {
@@ -37,29 +38,7 @@ impl Clocks {
         let mut times = Vec::from_iter(shown);
         times.sort_unstable();
 
-        let is_enough = times.len() > 1 || members.is_quorum(|it| self.readings.contains_key(&it));
+        let is_enough = times.len() > 1 || members.is_quorum(|voter| self.knows(voter));
         is_enough.then(|| WallMillis(times[(times.len() - 1) / 2]))
     }
-
-    /// Adds the clock of a voter that was absent from a rise. Returns the new estimate if it shows
-    /// that the rise was too short.
-    pub(super) fn add_absent(
-        &mut self,
-        voter: NodeId,
-        wall: WallMillis,
-        members: &Membership,
-        now: Instant,
-    ) -> Option<WallMillis> {
-        if self.readings.contains_key(&voter) {
-            return None;
-        }
-        let before = self.time(members, now);
-        self.record(voter, wall, now);
-        self.time(members, now).filter(|&after| Some(earliest_correct(after)) > before)
-    }
-}
-
-/// Returns what another correct clock shows at least, while one shows `time`.
-pub(super) fn earliest_correct(time: WallMillis) -> WallMillis {
-    WallMillis(time.0.saturating_sub(TOLERANCE_MILLIS))
 }

@@ -6,8 +6,8 @@
 //! - **A restart**, which voters cannot tell from a restore. The voters that have kept running are
 //!   no quorum (`starts.rs`). The numbers *rise* to the latest time that most of their clocks have
 //!   reached, which disturbs nobody (`state/rise.rs`).
-//! - **A rise that was too short**, if revisions have been issued since. They may repeat lost ones,
-//!   so the numbers *jump*, which ends the watches that may have mixed both histories.
+//! - **A rise that was too short** (`short_rise.rs`). Its revisions may have repeated lost ones, so
+//!   the numbers *jump*, which ends the watches that may have mixed both histories.
 //! - **A long outage.** All voters that have connected to the leader have just started, and were
 //!   without a leader for over ten minutes by their own clocks. The numbers *jump* to the clock.
 //! - **A member with lost entries** (`lost.rs`). The numbers then jump above that member's,
@@ -100,11 +100,7 @@ impl Replica {
             // A voter, or a member with higher numbers, may have connected meanwhile.
             self.consider_new_epoch();
         }
-        if !self.awaits_epoch()
-            && self.leadership.leads
-            && self.starts.owes_rise()
-            && self.has_rises()
-        {
+        if !self.awaits_epoch() && self.leadership.leads && self.owes_rise() && self.has_rises() {
             self.new_epoch = NewEpoch::Undecided;
         }
         if self.new_epoch == NewEpoch::Undecided
@@ -142,6 +138,10 @@ impl Replica {
         self.new_epoch != NewEpoch::Settled
     }
 
+    pub(super) fn has_appended_new_epoch(&self) -> bool {
+        matches!(self.new_epoch, NewEpoch::Appended(_))
+    }
+
     pub(super) fn has_rises(&self) -> bool {
         self.options.follows_clock && Feature::Rises.is_in(self.view().machine.format())
     }
@@ -176,13 +176,11 @@ impl Replica {
 
     fn rise(&mut self, restart: WallMillis, now: Now) {
         mutant!(RiseOmitted, return self.settle_new_epoch());
+        let revision = EpochStart::revision_at(restart);
         if self.is_behind_time(restart) {
-            let revision = EpochStart::revision_at(restart);
             log::info!(%revision, "voters have started, so the revision rises to the clock");
-            self.submit_new_epoch(Operation::Rise { revision }, now);
-        } else {
-            self.settle_new_epoch();
         }
+        self.submit_new_epoch(Operation::Rise { revision }, now);
     }
 
     pub(super) fn is_behind_time(&self, time: WallMillis) -> bool {
@@ -204,8 +202,6 @@ impl Replica {
         let view = self.view();
         let (epoch, first_revision) = (view.machine.epoch(), view.machine.epoch_revision());
         let own_revision = view.machine.revision();
-        let has_issued = view.machine.rises().last().is_none_or(|rise| rise.to < own_revision);
-        let may_have_repeated = has_issued && matches!(verdict, Verdict::Repair(_));
         drop(view);
 
         // An earlier jump may have left a member's numbers behind already.
@@ -213,7 +209,7 @@ impl Replica {
         let lost = lost.filter(|(other, revision)| *other >= epoch || *revision > first_revision);
         let lost = lost.reduce(|one, other| (one.0.max(other.0), one.1.max(other.1)));
         let outage_end = self.end_of_long_outage(wall);
-        let has_lost_writes = lost.is_some() || may_have_repeated;
+        let has_lost_writes = lost.is_some() || matches!(verdict, Verdict::Repair(_));
         if !has_lost_writes && outage_end.is_none() {
             return None;
         }

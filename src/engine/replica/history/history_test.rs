@@ -541,7 +541,7 @@ impl Cluster {
 fn a_rolling_restart_causes_no_rise() {
     let mut cluster = settled();
     cluster.set_clocks([SOON, SOON - 3_000, SOON]);
-    let rises = cluster.rises(NodeId(1));
+    let before = (cluster.rises(NodeId(1)), cluster.epoch());
     for node in ALL.into_iter().cycle().take(7) {
         // The leader is one of them, and is replaced while it is away.
         cluster.paused.insert(node);
@@ -552,7 +552,7 @@ fn a_rolling_restart_causes_no_rise() {
         assert!(cluster.replicas[&node].status().ready);
     }
     cluster.write(NodeId(1), "k", "new");
-    assert_eq!(cluster.rises(NodeId(1)), rises);
+    assert_eq!((cluster.rises(NodeId(1)), cluster.epoch()), before);
 }
 
 #[test]
@@ -643,6 +643,31 @@ fn digests_of_lost_entries_do_not_stop_a_voter_that_has_kept_running() {
     let agreed = cluster.replicas[&running].status().digests_agreed;
     assert!((index.get()..index.get() + 4).contains(&agreed.get()), "{agreed} after {index}");
     assert!(!cluster.replicas[&running].stopped);
+}
+
+#[test]
+fn a_short_rise_is_repaired_once_whoever_leads_later() {
+    let mut cluster = settled();
+    cluster.set_clocks([SOON, SOON - 3_000, SOON]);
+    cluster.paused.insert(NodeId(3));
+    cluster.restart_with(&ALL, &following_clock());
+    cluster.write(NodeId(1), "k", "new");
+    let leader = cluster.leader_among(&[1, 2]).unwrap();
+    let first = cluster.epoch();
+
+    cluster.paused.clear();
+    cluster.greet(NodeId(3), leader);
+    cluster.greet(leader, NodeId(3));
+    cluster.advance(Span::from_secs(3));
+    let repaired = cluster.epoch();
+    assert!(repaired > first);
+
+    cluster.connect_all();
+    for _ in 0..4 {
+        cluster.event(cluster.leader().unwrap(), Event::TransferLeadership);
+        cluster.write(NodeId(1), "k", "newer");
+    }
+    assert_eq!(cluster.epoch(), repaired);
 }
 
 #[test]

@@ -7,6 +7,7 @@
 //! - `kept.rs` lets them return if the first history goes on after all.
 //! - `epoch.rs` makes the numbers of the second history exceed those of the first.
 //! - `starts.rs` and `clocks.rs` tell it when the numbers must rise, and how far.
+//! - `short_rise.rs` tells it when a rise has followed a slow clock.
 //! - `late_holders.rs` keeps the waiters from before a rise from blocking their queues.
 
 mod clocks;
@@ -16,4 +17,5 @@ mod history_test;
 mod kept;
 pub(super) mod late_holders;
 pub(super) mod lost;
+mod short_rise;
 pub(super) mod starts;

@@ -11,17 +11,16 @@
 //!
 //! A node counts a voter as running again once the node has caught up since that voter's hello,
 //! because it then has all that the voter may have forgotten. So a rolling restart causes no rise.
-//!
-//! A rise that has followed a slow clock may be too short. It is *repaired* when a voter that
-//! was absent from it connects, and shows that the time is later (`clocks.rs`).
 
 use std::collections::BTreeSet;
 
 use quorumd_base::{Index, Instant, NodeId, ReadContext, Term, WallMillis, mutant};
 
-use super::clocks::{Clocks, earliest_correct};
+use super::clocks::Clocks;
+use super::short_rise::{LastRise, Shortfall};
 use crate::raft::{Body, Campaign, Message};
 use crate::replica::{Now, Replica};
+use crate::state::Operation;
 
 /// What this node knows about the starts of the voters.
 #[derive(Debug, Default)]
@@ -36,12 +35,9 @@ pub(crate) struct Starts {
     trust: Trust,
     /// The clocks of the voters that have started, or of all if this node has.
     clocks: Clocks,
-    /// True if a leader was elected since these starts, so that the numbers may have risen.
-    has_seen_election: bool,
-    /// The clocks that the last rise could follow.
-    last_rise: Option<Clocks>,
-    /// The time that an absent voter has shown, if the last rise was too short for it.
-    repair: Option<WallMillis>,
+    /// True if this node has just applied the rise of another leader.
+    has_seen_rise: bool,
+    last_rise: Option<LastRise>,
     /// The time of a rise that the cluster's format has not allowed.
     postponed: Option<WallMillis>,
 }
@@ -98,10 +94,6 @@ impl Starts {
         !self.new.is_empty() || !matches!(self.trust, Trust::Vouched)
     }
 
-    pub(super) fn owes_rise(&self) -> bool {
-        self.repair.is_some() || self.postponed.is_some()
-    }
-
     /// Remembers a rise that the cluster's format does not allow yet.
     pub(super) fn postpone_rise(&mut self, to: WallMillis) {
         self.postponed = Some(to);
@@ -111,7 +103,6 @@ impl Starts {
     pub(super) fn caught_up(&mut self) {
         self.covered.clear();
         self.clocks.keep_only(&self.new);
-        self.has_seen_election = false;
         self.catch_up = CatchUp::Idle;
     }
 
@@ -154,15 +145,32 @@ impl Replica {
         if has_started || self.starts.has_started(self.node) {
             self.starts.clocks.record(peer, wall, now.instant);
         }
-
-        mutant!(SlowRiseStands, return);
-        let members = self.raft.membership();
-        if let Some(clocks) = self.starts.last_rise.as_mut().filter(|_| members.is_voter(peer))
-            && let Some(time) = clocks.add_absent(peer, wall, members, now.instant)
-        {
-            // A follower remembers this too, in case the leader fails first.
-            self.starts.repair = Some(time);
+        if let Some(last_rise) = &mut self.starts.last_rise {
+            last_rise.note_clock(peer, wall, self.raft.membership(), now.instant);
         }
+    }
+
+    /// Notes an applied operation, which may have raised the numbers.
+    pub(crate) fn note_raised_numbers(&mut self, operation: &Operation) {
+        match operation {
+            Operation::Jump { has_lost_writes: true, .. } => {
+                (self.starts.last_rise, self.starts.has_seen_rise) = (None, false);
+            }
+            Operation::Jump { .. } | Operation::Rise { .. } if !self.has_appended_new_epoch() => {
+                (self.starts.last_rise, self.starts.has_seen_rise) = (None, true);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns true if a rise was postponed or too short.
+    pub(super) fn owes_rise(&self) -> bool {
+        self.starts.postponed.is_some() || self.shortfall().is_some()
+    }
+
+    fn shortfall(&self) -> Option<Shortfall> {
+        let shortfall = self.starts.last_rise.as_ref()?.shortfall();
+        shortfall.filter(|it| self.has_rises() && self.is_behind_time(it.least))
     }
 
     fn ask_running_voters(&mut self, now: Instant) {
@@ -212,7 +220,6 @@ impl Replica {
     /// Judges the election that this node has won, if it has. Called when the leadership changes.
     pub(crate) fn judge_election(&mut self, now: Instant) {
         self.starts.begin_again();
-        self.starts.has_seen_election = !self.starts.new.is_empty();
         let is_judged = self.leadership.leads && self.options.follows_clock;
         self.starts.trust = if is_judged && !self.is_elected_by_running() {
             Trust::Elected { deadline: now + self.options.raft.heartbeat_interval }
@@ -266,25 +273,27 @@ impl Replica {
 
         self.starts.trust = Trust::Vouched;
         self.starts.covered.append(&mut self.starts.new);
-        let time = if is_vouched { None } else { self.note_rise(now) };
+        // A postponed rise stays until it is applied, because this leader's entry may be lost.
+        let postponed = self.starts.postponed.filter(|&time| self.is_behind_time(time));
+        self.starts.postponed = postponed;
+        let repair = self.shortfall().map(|shortfall| shortfall.time);
+        let clocks = self.clocks_with_own(now);
+        let members = self.raft.membership();
+        let time = clocks.time(members, now.instant).filter(|_| !is_vouched).max(postponed);
 
-        // These stay until the numbers have risen, because this leader's entry may be lost.
-        let repair = self.starts.repair.filter(|&it| self.is_behind_time(earliest_correct(it)));
-        let postponed = self.starts.postponed.filter(|&it| self.is_behind_time(it));
-        (self.starts.repair, self.starts.postponed) = (repair, postponed);
-
-        match time.max(postponed).max(repair) {
-            None => Verdict::KeepNumbers,
-            Some(time) if repair.is_some() && self.has_rises() => Verdict::Repair(time),
-            Some(time) => Verdict::RiseTo(time),
+        if let Some(repair) = repair {
+            return Verdict::Repair(time.map_or(repair, |time| time.max(repair)));
         }
+        if !is_vouched {
+            self.starts.last_rise = Some(LastRise::new(clocks, members, now.instant));
+        }
+        time.map_or(Verdict::KeepNumbers, Verdict::RiseTo)
     }
 
-    /// Remembers the clocks that are known at a rise, and returns the time that they show.
-    fn note_rise(&mut self, now: Now) -> Option<WallMillis> {
-        let clocks = self.starts.last_rise.insert(self.starts.clocks.clone());
+    fn clocks_with_own(&self, now: Now) -> Clocks {
+        let mut clocks = self.starts.clocks.clone();
         clocks.record(self.node, now.wall, now.instant);
-        clocks.time(self.raft.membership(), now.instant)
+        clocks
     }
 
     /// Returns true if the voter has recently responded to this leader.
@@ -292,14 +301,17 @@ impl Replica {
         self.raft.progress(voter).is_some_and(|it| it.recent_active && it.matched > Index(0))
     }
 
-    /// Lets a follower catch up after voters have started.
+    /// Lets a follower note the clocks at a rise, and catch up after voters have started.
     pub(crate) fn follow_starts(&mut self, now: Now) {
+        if std::mem::take(&mut self.starts.has_seen_rise) {
+            // A node that replays an old rise at its start knows only its own clock.
+            let (clocks, members) = (self.clocks_with_own(now), self.raft.membership());
+            let is_known = clocks.time(members, now.instant).is_some();
+            self.starts.last_rise = is_known.then(|| LastRise::new(clocks, members, now.instant));
+        }
+
         match self.starts.catch_up {
             CatchUp::Confirmed(index) if self.view().machine.applied_index() >= index => {
-                // Without a second clock, a follower could not tell a short rise from none.
-                if self.starts.has_seen_election && self.note_rise(now).is_none() {
-                    self.starts.last_rise = None;
-                }
                 self.starts.caught_up();
             }
             CatchUp::Confirmed(_) | CatchUp::Requested(_) => return,
