@@ -156,6 +156,11 @@ impl Replica {
         let may_jump = self.has_rises() || self.known_peers().is_declared();
         let jump = self.needed_jump(now.wall, restart.filter(|_| self.has_rises()), verdict);
 
+        if jump.is_none() && matches!(verdict, Verdict::Repair(_)) {
+            // The numbers are too large for a jump, now and at every later attempt.
+            self.starts.forget_last_rise();
+        }
+
         match (jump.filter(|_| may_jump), restart) {
             (Some(jump), _) => {
                 log::warn!(

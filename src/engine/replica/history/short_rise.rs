@@ -16,27 +16,25 @@ const TOLERANCE_MILLIS: u64 = 1_000;
 /// What this node knew about the clocks at the last rise, and has learned since.
 #[derive(Debug)]
 pub(super) struct LastRise {
+    /// The time that the leader has chosen, unless it knew too few clocks.
+    to: Option<WallMillis>,
     at: Instant,
     clocks: Clocks,
     /// The voters of that time whose clocks are still unknown.
     absent: BTreeSet<NodeId>,
-    shortfall: Option<Shortfall>,
-}
-
-/// Shows that a rise may have been too short.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Shortfall {
-    /// The rise was too short unless the numbers have reached this time.
-    pub(super) least: WallMillis,
-    /// When the absent voter connected, which was after the end of any lost history.
-    pub(super) time: WallMillis,
+    repair: Option<WallMillis>,
 }
 
 impl LastRise {
-    pub(super) fn new(clocks: Clocks, members: &Membership, at: Instant) -> Self {
+    pub(super) fn new(
+        to: Option<WallMillis>,
+        clocks: Clocks,
+        members: &Membership,
+        at: Instant,
+    ) -> Self {
         let absent =
             members.voters().iter().copied().filter(|voter| !clocks.knows(*voter)).collect();
-        Self { at, clocks, absent, shortfall: None }
+        Self { to, at, clocks, absent, repair: None }
     }
 
     /// Notes the clock in a member's hello.
@@ -55,14 +53,16 @@ impl LastRise {
         self.clocks.record(peer, wall, now);
         let Some(time) = self.clocks.time(members, now) else { return };
 
+        // A follower may have known fewer clocks than the leader, so the rise itself counts too.
         let earliest = WallMillis(time.0.saturating_sub(TOLERANCE_MILLIS));
-        if Some(earliest) > before {
-            let least = WallMillis(earliest.0.saturating_sub(now.since(self.at).as_millis()));
-            self.shortfall = Some(Shortfall { least, time });
+        let at_rise = WallMillis(earliest.0.saturating_sub(now.since(self.at).as_millis()));
+        if Some(earliest) > before && Some(at_rise) > self.to {
+            self.repair = Some(time);
         }
     }
 
-    pub(super) fn shortfall(&self) -> Option<Shortfall> {
-        self.shortfall
+    /// Returns the time at which an absent voter has shown that the rise was too short.
+    pub(super) fn repair(&self) -> Option<WallMillis> {
+        self.repair
     }
 }

@@ -17,10 +17,10 @@ use std::collections::BTreeSet;
 use quorumd_base::{Index, Instant, NodeId, ReadContext, Term, WallMillis, mutant};
 
 use super::clocks::Clocks;
-use super::short_rise::{LastRise, Shortfall};
+use super::short_rise::LastRise;
 use crate::raft::{Body, Campaign, Message};
 use crate::replica::{Now, Replica};
-use crate::state::Operation;
+use crate::state::{EpochStart, Operation};
 
 /// What this node knows about the starts of the voters.
 #[derive(Debug, Default)]
@@ -35,8 +35,8 @@ pub(crate) struct Starts {
     trust: Trust,
     /// The clocks of the voters that have started, or of all if this node has.
     clocks: Clocks,
-    /// True if this node has just applied the rise of another leader.
-    has_seen_rise: bool,
+    /// The time of another leader's rise that this node has just applied.
+    applied_rise: Option<WallMillis>,
     last_rise: Option<LastRise>,
     /// The time of a rise that the cluster's format has not allowed.
     postponed: Option<WallMillis>,
@@ -92,6 +92,10 @@ impl Starts {
     /// Returns true if the leader has something to decide.
     pub(super) fn need_verdict(&self) -> bool {
         !self.new.is_empty() || !matches!(self.trust, Trust::Vouched)
+    }
+
+    pub(super) fn forget_last_rise(&mut self) {
+        self.last_rise = None;
     }
 
     /// Remembers a rise that the cluster's format does not allow yet.
@@ -152,25 +156,27 @@ impl Replica {
 
     /// Notes an applied operation, which may have raised the numbers.
     pub(crate) fn note_raised_numbers(&mut self, operation: &Operation) {
-        match operation {
-            Operation::Jump { has_lost_writes: true, .. } => {
-                (self.starts.last_rise, self.starts.has_seen_rise) = (None, false);
+        let revision = match operation {
+            Operation::Jump { has_lost_writes: true, .. } => None,
+            Operation::Jump { start: EpochStart { revision, .. }, .. }
+            | Operation::Rise { revision }
+                if !self.has_appended_new_epoch() =>
+            {
+                Some(*revision)
             }
-            Operation::Jump { .. } | Operation::Rise { .. } if !self.has_appended_new_epoch() => {
-                (self.starts.last_rise, self.starts.has_seen_rise) = (None, true);
-            }
-            _ => {}
-        }
+            _ => return,
+        };
+        self.starts.forget_last_rise();
+        self.starts.applied_rise = revision.map(EpochStart::time_at);
     }
 
     /// Returns true if a rise was postponed or too short.
     pub(super) fn owes_rise(&self) -> bool {
-        self.starts.postponed.is_some() || self.shortfall().is_some()
+        self.starts.postponed.is_some() || self.repair().is_some()
     }
 
-    fn shortfall(&self) -> Option<Shortfall> {
-        let shortfall = self.starts.last_rise.as_ref()?.shortfall();
-        shortfall.filter(|it| self.has_rises() && self.is_behind_time(it.least))
+    fn repair(&self) -> Option<WallMillis> {
+        self.starts.last_rise.as_ref()?.repair().filter(|_| self.has_rises())
     }
 
     fn ask_running_voters(&mut self, now: Instant) {
@@ -276,16 +282,15 @@ impl Replica {
         // A postponed rise stays until it is applied, because this leader's entry may be lost.
         let postponed = self.starts.postponed.filter(|&time| self.is_behind_time(time));
         self.starts.postponed = postponed;
-        let repair = self.shortfall().map(|shortfall| shortfall.time);
         let clocks = self.clocks_with_own(now);
         let members = self.raft.membership();
         let time = clocks.time(members, now.instant).filter(|_| !is_vouched).max(postponed);
 
-        if let Some(repair) = repair {
+        if let Some(repair) = self.repair() {
             return Verdict::Repair(time.map_or(repair, |time| time.max(repair)));
         }
         if !is_vouched {
-            self.starts.last_rise = Some(LastRise::new(clocks, members, now.instant));
+            self.starts.last_rise = Some(LastRise::new(time, clocks, members, now.instant));
         }
         time.map_or(Verdict::KeepNumbers, Verdict::RiseTo)
     }
@@ -303,11 +308,12 @@ impl Replica {
 
     /// Lets a follower note the clocks at a rise, and catch up after voters have started.
     pub(crate) fn follow_starts(&mut self, now: Now) {
-        if std::mem::take(&mut self.starts.has_seen_rise) {
+        if let Some(to) = self.starts.applied_rise.take() {
             // A node that replays an old rise at its start knows only its own clock.
             let (clocks, members) = (self.clocks_with_own(now), self.raft.membership());
             let is_known = clocks.time(members, now.instant).is_some();
-            self.starts.last_rise = is_known.then(|| LastRise::new(clocks, members, now.instant));
+            self.starts.last_rise =
+                is_known.then(|| LastRise::new(Some(to), clocks, members, now.instant));
         }
 
         match self.starts.catch_up {

@@ -65,10 +65,9 @@ pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     }
     let ttl = lease.ttl;
 
-    let idempotency = if bind == Bind::None {
-        idempotency.map(|key| scope.narrow(key))
-    } else {
-        key_of_bound_lease(idempotency, target.as_deref())
+    let idempotency = match bind {
+        Bind::None => idempotency.map(|key| scope.narrow(key)),
+        _ => key_of_bound_lease(idempotency, target.as_deref()),
     };
     let operation = Operation::GrantLease(lease);
     let requester =
@@ -106,12 +105,7 @@ pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let (lease, revision) = granted(context.accepted_outcome(outcome)?)?;
     guard.report_to(&request.connection);
 
-    let first = LeaseMessage {
-        ttl_ms: Some(ttl.as_millis()),
-        bind: Some(BindView::Connection),
-        revision: Some(revision.get()),
-        ..message(lease, LeaseState::Active, context.node.promise(lease), None)
-    };
+    let first = first_message(context, lease, ttl, revision);
     let stream =
         LeaseStates::new(context, lease, framing, Some(first), RenewedBy::ThisNode, permit);
     let body = Body::stream(|sender| async move {
@@ -123,6 +117,16 @@ pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
     let mut response = framing.response(StatusCode::CREATED, body);
     stamp(response.headers_mut(), context.stamp(revision));
     Ok(response)
+}
+
+/// Returns the message with which the stream of a new lease begins.
+fn first_message(context: &Context, lease: LeaseId, ttl: Span, revision: Revision) -> LeaseMessage {
+    LeaseMessage {
+        ttl_ms: Some(ttl.as_millis()),
+        bind: Some(BindView::Connection),
+        revision: Some(revision.get()),
+        ..message(lease, LeaseState::Active, context.node.promise(lease), None)
+    }
 }
 
 fn granted(outcome: Outcome) -> Result<(LeaseId, Revision), ApiError> {
