@@ -259,10 +259,10 @@ impl Admission {
         self.last_group
     }
 
-    /// Notes that all accepted commands are in the log now.
-    pub(crate) fn appended(&mut self, now: Instant) {
-        self.last_group = Some(Group { entries: self.accepted.len(), at: now });
-        self.accepted.clear();
+    /// Notes that so many of the accepted commands are in the log now.
+    pub(crate) fn appended(&mut self, entries: usize, now: Instant) {
+        self.last_group = Some(Group { entries, at: now });
+        self.accepted.drain(..entries);
     }
 
     /// Removes the accepted commands and the backlog, because they cannot be appended. The caller

@@ -275,31 +275,29 @@ impl Replica {
         if !self.admission.has_accepted() || self.group_deadline().is_some() {
             return;
         }
-        let is_held_back = match self.new_epoch {
-            NewEpoch::Undecided | NewEpoch::Appended(_) => true,
-            NewEpoch::Submitted(request) => !self.admission.put_first(request),
-            NewEpoch::Settled => false,
+        let count = match self.new_epoch {
+            NewEpoch::Settled => self.admission.accepted().len(),
+            // The others wait, because a voter that has connected since may call for a jump.
+            NewEpoch::Submitted(request) if self.admission.put_first(request) => 1,
+            NewEpoch::Appended(_) | NewEpoch::Submitted(_) | NewEpoch::Undecided => return,
         };
-        if is_held_back {
-            return;
-        }
 
         let stamp = self.next_stamp(now);
-        let stamped =
-            self.admission.accepted().iter().map(|it| stamp_command(stamp, &it.command)).collect();
+        let group = &self.admission.accepted()[..count];
+        let stamped = group.iter().map(|it| stamp_command(stamp, &it.command)).collect();
 
-        let urgency = self.admission.accepted().iter().map(|it| it.urgency).max();
+        let urgency = group.iter().map(|it| it.urgency).max();
         let urgency = urgency.unwrap_or(Urgency::Urgent);
 
         match self.raft.propose_with(now.instant, stamped, urgency) {
             Ok(proposed) => {
                 if urgency == Urgency::Routine {
                     // A node learns the outcome of its request from the entry.
-                    for accepted in self.admission.accepted() {
+                    for accepted in group {
                         self.raft.expedite(accepted.request.node, proposed.last);
                     }
                 }
-                self.admission.appended(now.instant);
+                self.admission.appended(count, now.instant);
                 if matches!(self.new_epoch, NewEpoch::Submitted(_)) {
                     self.new_epoch = NewEpoch::Appended(proposed.first);
                 }
