@@ -67,19 +67,44 @@ impl Cluster {
             is_slow = error < 0;
         }
 
-        // Two voters cannot tell which of their clocks is wrong.
-        let last_old = match is_slow {
-            true => cluster.await_voters(&voters),
-            false => Some((cluster.oracle.elections.last_term(), Index(u64::MAX))),
+        let issued = lost.oracle.truth.machine().revision();
+        let check_after = |cluster: &mut Self, last_old| {
+            let (machine, leases) = (cluster.oracle.truth.machine(), lost.oracle.numbers.leases());
+            cluster.oracle.rollback =
+                Some(RollbackSafe::new(machine, last_old, issued, leases.clone()));
         };
-        if let Some(last_old) = last_old {
-            let issued = lost.oracle.truth.machine().revision();
-            let leases = lost.oracle.numbers.leases().clone();
-            let machine = cluster.oracle.truth.machine();
-            cluster.oracle.rollback = Some(RollbackSafe::new(machine, last_old, issued, leases));
+        if is_slow {
+            // Two voters cannot tell which of their clocks is wrong. If voters start again before
+            // the numbers have caught up, the third one must connect again too.
+            let end = cluster.now + 5 * SECOND;
+            while let Some(last_old) = cluster.await_voters(&voters, end) {
+                check_after(&mut cluster, last_old);
+                if cluster.passes_without_restart(issued, end) {
+                    break;
+                }
+                cluster.oracle.rollback = None;
+            }
+        } else {
+            let last_term = cluster.oracle.elections.last_term();
+            check_after(&mut cluster, (last_term, Index(u64::MAX)));
+        }
+        if cluster.oracle.rollback.is_some() {
             cluster.resume_lost_watch(issued);
         }
         cluster
+    }
+
+    /// Runs until the revision is above `issued`. Returns false if a daemon starts before that.
+    fn passes_without_restart(&mut self, issued: Revision, end: u64) -> bool {
+        let boots = |cluster: &Self| Vec::from_iter(cluster.nodes.iter().map(|host| host.boot));
+        let before = boots(self);
+        while self.now < end && boots(self) == before {
+            if self.oracle.truth.machine().revision() > issued {
+                return true;
+            }
+            self.run_until(self.now + 1_000);
+        }
+        false
     }
 
     /// Returns a voter without which the others are a quorum.
@@ -120,8 +145,7 @@ impl Cluster {
 
     /// Runs until a leader has links to all these voters, and returns its term and last index then.
     /// `None` if faults prevent that, or if the operator changes the voters.
-    fn await_voters(&mut self, voters: &BTreeSet<NodeId>) -> Option<(Term, Index)> {
-        let end = self.now + 5 * SECOND;
+    fn await_voters(&mut self, voters: &BTreeSet<NodeId>, end: u64) -> Option<(Term, Index)> {
         while self.now < end && self.oracle.configs.newest().voters() == voters {
             if let Some(leader) = self.leader().filter(|&leader| self.nodes[leader].runs()) {
                 let is_linked = |voter: &NodeId| {
