@@ -16,8 +16,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::harness::{
-    Cluster, Process, has, in_namespaces, leave_to_root, program, released_quorumctl, signal,
-    wait_until,
+    Cluster, Process, has, in_namespaces, is_root, leave_to_root, program, released_quorumctl,
+    signal, wait_until,
 };
 
 /// A unit runs while the file `HOST.UNIT` exists. With the file `HOST.stuck`, nothing stops it.
@@ -183,7 +183,8 @@ fn a_failed_check_moves_all_units_and_an_outage_is_a_problem() {
 
 #[test]
 fn without_units_the_check_decides_which_hosts_are_candidates() {
-    if !has(&["ip"]) || !in_namespaces(&["--net"]) {
+    // The check runs as `nobody`, whom a user namespace lacks.
+    if !has(&["ip"]) || !is_root() || !in_namespaces(&["--net"]) {
         return;
     }
     for change in ["set lo up", "add v1 type veth peer name v2", "set v1 up", "set v2 up"] {
