@@ -16,6 +16,7 @@ use crate::trace::Keep;
 /// script or unit test, which `tests/tidy/mutations.rs` checks.
 const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::AckBeforeLogBegins, Lean::Snapshots),
+    (Mutation::AgesInVotesIgnored, Lean::Failover),
     (Mutation::AgesOnlyWithAck, Lean::Damage),
     (Mutation::AgentForgetsShortening, Lean::Steps),
     (Mutation::AgentForgetsStep, Lean::Steps),
@@ -45,6 +46,7 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::JointHalfCommits, Lean::Members),
     (Mutation::JointHalfElects, Lean::Members),
     (Mutation::JointLeftEarly, Lean::Members),
+    (Mutation::JumpOutrunsClock, Lean::Rollbacks),
     (Mutation::LaggingVoterLacksAges, Lean::Damage),
     (Mutation::LateAckRepeatsSnapshot, Lean::Snapshots),
     (Mutation::LateRejectionFreesLog, Lean::Snapshots),
@@ -97,7 +99,6 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
 /// Errors that the simulator must find, and that need a lean.
 const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::AddressRivalIgnored, Lean::Supervisors),
-    (Mutation::AgesInVotesIgnored, Lean::Failover),
     (Mutation::BootEndsLocks, Lean::Leases),
     (Mutation::CandidateDropsLateVote, Lean::Slow),
     (Mutation::CatchUpLosesLog, Lean::Snapshots),
@@ -114,7 +115,6 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::GuardIgnoresDeadline, Lean::Supervisors),
     (Mutation::HeartbeatsWaitForAppends, Lean::Failover),
     (Mutation::HoldTimedByLogClock, Lean::Lives),
-    (Mutation::JumpOutrunsClock, Lean::Rollbacks),
     (Mutation::LostLeaseRenewed, Lean::Leases),
     (Mutation::NewLeaderRestartsLeases, Lean::Failover),
     (Mutation::OutdatedTokenGranted, Lean::Steps),

@@ -1,6 +1,7 @@
 //! Tests clusters whose voters go back to snapshots of their disks.
 
 use quorumd_base::{Boot, Epoch, Index, NodeId, Revision, Rng, Span, WallMillis};
+use quorumd_testkit::caught_by;
 
 use crate::raft::HardState;
 use crate::replica::tests::cluster::{Cluster, blank_log, hello, lock, put};
@@ -658,9 +659,11 @@ fn a_short_rise_is_repaired_once_whoever_leads_later() {
     cluster.paused.clear();
     cluster.greet(NodeId(3), leader);
     cluster.greet(leader, NodeId(3));
-    cluster.advance(Span::from_secs(3));
+    cluster.advance(SECOND);
     let repaired = cluster.epoch();
-    assert!(repaired > first);
+    let revision = cluster.replicas[&leader].view().machine.revision().get();
+    assert!(repaired > first && revision <= revision_at(cluster.clocks(NodeId(1)).wall.0));
+    cluster.advance(Span::from_secs(2));
 
     cluster.connect_all();
     for _ in 0..4 {
@@ -669,6 +672,8 @@ fn a_short_rise_is_repaired_once_whoever_leads_later() {
     }
     assert_eq!(cluster.epoch(), repaired);
 }
+
+caught_by!(JumpOutrunsClock, a_short_rise_is_repaired_once_whoever_leads_later());
 
 #[test]
 fn a_late_voter_causes_no_second_rise_if_the_first_was_right() {

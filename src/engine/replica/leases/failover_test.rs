@@ -92,6 +92,22 @@ fn renewal_counts_that_only_a_voter_of_the_new_leader_has_seen() {
     assert_ends_after(&mut cluster, lease, TTL);
 }
 
+/// The time that every lease gets after an election cannot stand in for this renewal.
+#[test]
+fn missed_renewal_of_an_old_lease_counts_too() {
+    let (mut cluster, leader) = elected();
+    let ttl = TTL.times(10);
+    let lease = cluster.grant(leader, ttl, Bind::None);
+    cluster.advance(ttl.less(TTL));
+    cluster.cut.insert((leader, third(leader)));
+    cluster.keepalive(leader, lease, TTL);
+    cluster.settle();
+    cluster.isolate(leader);
+    assert_ends_after(&mut cluster, lease, ttl);
+}
+
+caught_by!(AgesInVotesIgnored, missed_renewal_of_an_old_lease_counts_too());
+
 #[test]
 fn holders_can_renew_after_a_long_time_without_a_leader() {
     let (mut cluster, leader) = elected();
