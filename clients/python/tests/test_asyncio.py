@@ -221,11 +221,21 @@ class Gather(Case, unittest.IsolatedAsyncioTestCase):
         until(lambda: not self.is_held())
 
     async def test_a_loss_waits_for_the_children_too(self) -> None:
+        async def work(token: int) -> None:
+            self.other.release_lock(self.name, token)
+            try:
+                await asyncio.sleep(2 * PATIENCE)
+            finally:
+                # After a loss, the block repeats its cancellation, however slow the clean-up is.
+                flushing = asyncio.create_task(self.aio.put(self.name, "flushed"))
+                while not flushing.done():
+                    with contextlib.suppress(asyncio.CancelledError):
+                        await asyncio.shield(flushing)
+                self.was_held_at_end.append(self.is_held())
+
         with self.assertRaises(quorumd.HoldLost):
             async with self.aio.lock(self.name, ttl=3600) as hold:
-                children = asyncio.gather(self.work(), asyncio.sleep(PATIENCE))
-                self.other.release_lock(self.name, hold.token)
-                await children
+                await asyncio.gather(work(hold.token), asyncio.sleep(PATIENCE))
         self.assertEqual(self.was_held_at_end, [False])
 
     async def test_no_other_task_is_cancelled(self) -> None:
