@@ -81,7 +81,7 @@ macro_rules! ensure {
 /// Number of seeds in each test run. They are the same every time.
 const SEEDS: u64 = 70;
 /// The first of them. Divergence is rare, and these seeds reach it several times.
-const FIRST_SEED: u64 = 1;
+const FIRST_SEED: u64 = 281;
 /// Number of random seeds in each test run.
 const FRESH_SEEDS: u64 = 3;
 
@@ -151,7 +151,7 @@ fn fixed_seeds_reach_divergence() {
 #[test]
 fn learners_restore_configurations_from_differences() {
     let mut total = Report::default();
-    for seed in 1..=200 {
+    for seed in 201..=400 {
         let result = many::run_plan(&run::Plan::leaning(Lean::Members, seed));
         total.add(&result.unwrap_or_else(|failure| many::fail(failure)));
         if total.get("differences sent") >= 10 {
