@@ -14,6 +14,7 @@ use quorumd_client::Client;
 use quorumd_supervisor::OwnProgram;
 use quorumd_supervisor::command::guard::{exec, guard};
 use quorumd_supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
+use quorumd_supervisor::interrupt::end_if_interrupted;
 use quorumd_support::secrets::{has_secret, without_secret};
 use quorumd_support::terminal::print_note;
 
@@ -61,7 +62,8 @@ Exit status: 0 success; 1 error; 2 usage error; 3 not found; 4 condition not met
 barrier not complete in time or problems found; 5 daemon unreachable, no leader or not ready \
 (nothing was changed); 6 outcome of a write unknown; 7 lock or leadership lost while it was held. \
 Otherwise, with -- CMD: the exit status of CMD, 128 plus the signal number if a signal killed \
-CMD, 126 if CMD cannot be run, or 127 if CMD is not found.";
+CMD, 126 if CMD cannot be run, or 127 if CMD is not found. After SIGINT, quorumctl cleans up and \
+then ends by that signal, unless CMD has handled it.";
 
 /// Use leader election, distributed locks and live configuration through the local quorumd
 #[derive(Debug, Parser)]
@@ -293,9 +295,16 @@ fn run_collected(own: OwnProgram, mut arguments: Vec<OsString>) -> u8 {
         Ok(runtime) => runtime,
         Err(error) => return report_failure(Output::Text, Failure::from(error)),
     };
-    runtime
+    // A guard that a signal ends counts as killed, so it only passes SIGINT on.
+    let is_guard = matches!(line.command, Command::Guard { .. });
+    let status = runtime
         .block_on(line.run(own, &arguments))
-        .unwrap_or_else(|failure| report_failure(output, failure))
+        .unwrap_or_else(|failure| report_failure(output, failure));
+    drop(runtime);
+    if !is_guard {
+        end_if_interrupted();
+    }
+    status
 }
 
 /// Parses a command line. An invalid one is first translated from the words of other tools, or

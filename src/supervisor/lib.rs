@@ -30,6 +30,7 @@ pub mod candidate;
 pub mod command;
 pub mod exit;
 pub mod fence;
+pub mod interrupt;
 mod kernel;
 pub mod listing;
 mod machine;

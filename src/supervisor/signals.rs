@@ -3,11 +3,14 @@
 use std::fs;
 use std::future::poll_fn;
 use std::io;
+use std::sync::LazyLock;
 use std::task::Poll;
 
 use rustix::process::Signal;
 use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
 use tokio::sync::watch;
+
+use super::interrupt;
 
 /// The signals that are passed on.
 const FORWARDED: [Signal; 8] = [
@@ -50,12 +53,11 @@ impl Signals {
     /// Starts to receive the signals, so that they no longer end this process. A signal that was
     /// ignored when the process started (nohup(1)) stays ignored.
     pub fn listen() -> io::Result<Self> {
-        let ignored = ignored_mask();
+        interrupt::remember()?;
         let mut arrivals = Vec::new();
         for forwarded in FORWARDED {
-            let raw = forwarded.as_raw();
-            if ignored & (1 << (raw - 1)) == 0 {
-                arrivals.push((forwarded, signal(SignalKind::from_raw(raw))?));
+            if !is_ignored(forwarded) {
+                arrivals.push((forwarded, signal(SignalKind::from_raw(forwarded.as_raw()))?));
             }
         }
         let stop_key = signal(SignalKind::from_raw(Signal::TSTP.as_raw()))?;
@@ -84,6 +86,12 @@ impl Signals {
         })
         .await
     }
+}
+
+/// Returns true if the signal was ignored before this process began to catch signals.
+pub(crate) fn is_ignored(signal: Signal) -> bool {
+    static IGNORED: LazyLock<u64> = LazyLock::new(ignored_mask);
+    *IGNORED & (1 << (signal.as_raw() - 1)) != 0
 }
 
 /// Returns a bit for each signal that this process ignores (proc_pid_status(5), SigIgn).

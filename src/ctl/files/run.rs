@@ -24,6 +24,7 @@ use super::status::Status;
 /// Follows all entries until SIGTERM or SIGINT. SIGHUP reads the configuration at `path` again.
 pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()> {
     init_logging(LogOptions::default()).map_err(io::Error::other)?;
+    quorumd_supervisor::interrupt::remember()?;
     let mut hangup = signal(SignalKind::hangup())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

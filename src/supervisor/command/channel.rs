@@ -13,7 +13,8 @@
 //! - The end of the stream means that `quorumctl` has ended.
 //!
 //! The guard responds only with notes for people, one in each line. The note [`NOT_STARTED`] also
-//! proves that the command has never run, which no exit status can.
+//! proves that the command has never run, and [`HANDLED_SIGINT`] that SIGINT has not killed it, which
+//! no exit status can.
 //!
 //! A `quorumctl` that has waited during an upgrade starts the guard of the new version, so messages
 //! keep their form, and unknown ones are ignored.
@@ -45,12 +46,16 @@ const NOTES_BYTES_MAX: usize = 4 * 1024;
 
 /// The only note of a guard whose command was never executed.
 pub(super) const NOT_STARTED: &str = "the command was not started";
+/// The last note of a guard whose command got SIGINT, and has ended in another way.
+pub(super) const HANDLED_SIGINT: &str = "the command has handled SIGINT";
 
 /// The end of the socket pair that `quorumctl` has.
 pub(crate) struct GuardSender {
     stream: UnixStream,
     /// True once the note [`NOT_STARTED`] has been read.
     was_not_started: Cell<bool>,
+    /// True once the note [`HANDLED_SIGINT`] has been read.
+    has_handled_sigint: Cell<bool>,
 }
 
 /// The end of the socket pair that a guard has.
@@ -89,7 +94,8 @@ impl GuardSender {
         // If the guard is stopped (SIGSTOP), writing to it must not block this process, which must
         // still stop the command in time.
         ours.set_nonblocking(true)?;
-        Ok((Self { stream: ours, was_not_started: Cell::new(false) }, theirs.into()))
+        let (was_not_started, has_handled_sigint) = Default::default();
+        Ok((Self { stream: ours, was_not_started, has_handled_sigint }, theirs.into()))
     }
 
     /// Sends the message to start the command.
@@ -143,12 +149,20 @@ impl GuardSender {
         self.was_not_started.get()
     }
 
+    /// Returns true, once, if the guard has ended with the note that its command handled SIGINT.
+    pub(crate) fn take_handled_sigint(&self) -> bool {
+        let _ = self.read_note();
+        self.has_handled_sigint.take()
+    }
+
     fn read_note(&self) -> io::Result<Option<String>> {
         let mut bytes = vec![0; NOTES_BYTES_MAX];
         let read = (&self.stream).read(&mut bytes)?;
         let note = String::from_utf8_lossy(&bytes[..read]).lines().last().map(str::to_owned);
-        if note.as_deref() == Some(NOT_STARTED) {
-            self.was_not_started.set(true);
+        match note.as_deref() {
+            Some(NOT_STARTED) => self.was_not_started.set(true),
+            Some(HANDLED_SIGINT) => self.has_handled_sigint.set(true),
+            _ => {}
         }
         Ok(note)
     }

@@ -20,7 +20,7 @@ use rustix::process::{
 use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::channel::{GuardReceiver, NOT_STARTED, StartMessage};
+use super::channel::{GuardReceiver, HANDLED_SIGINT, NOT_STARTED, StartMessage};
 use super::exec_failure::{self, ExecFailure};
 use super::guarded::OwnProgram;
 use super::leftovers::Leftovers;
@@ -29,6 +29,7 @@ use crate::exit::{CANNOT_RUN, Failure, HOLD_LOST};
 use crate::machine::{Action, Cause, Event, Supervisor};
 use crate::reporter::Reporter;
 use crate::runner::{Runner, Work, reached, revoke};
+use crate::signals::status_of;
 use crate::timing::{KILL_AGAIN_AFTER, WorkKind};
 
 /// Runs `__guard`: waits for the request to begin, and runs the command. Returns the exit status of
@@ -71,12 +72,17 @@ pub async fn guard(own: &OwnProgram, command: &[OsString]) -> Result<u8, Failure
         children,
         reporter,
         has_got_sigterm: false,
+        handles_sigint: false,
         sweep_at: None,
         search: None,
         found: Descendants::default(),
         leftovers: Leftovers::default(),
     };
-    guarded.watch(runner, supervisor, channel).await.or_else(|error| {
+    let result = guarded.watch(runner, supervisor, &mut channel).await;
+    if guarded.handles_sigint {
+        channel.send_note(HANDLED_SIGINT);
+    }
+    result.or_else(|error| {
         // An exit status would tell `quorumctl` that no descendant is left.
         print_note(&format!("cannot guard the command: {error}"));
         kill_process(getpid(), Signal::KILL).map_err(io::Error::from)?;
@@ -115,6 +121,8 @@ struct Guarded<'a> {
     reporter: &'a Reporter,
     /// True if `quorumctl` has sent SIGTERM before this guard took over.
     has_got_sigterm: bool,
+    /// True if the last SIGINT has reached the command while it ran, and has not killed it.
+    handles_sigint: bool,
     /// When to search for descendants and kill them. `None` until killing has begun.
     sweep_at: Option<BootInstant>,
     /// A search has its own thread, so that it delays neither a renewal nor SIGKILL.
@@ -130,7 +138,7 @@ impl Guarded<'_> {
         &mut self,
         mut runner: Runner<'_>,
         mut supervisor: Supervisor,
-        mut channel: GuardReceiver,
+        channel: &mut GuardReceiver,
     ) -> io::Result<u8> {
         'guarding: loop {
             let status = self.reap()?;
@@ -203,6 +211,7 @@ impl Guarded<'_> {
             && let Some(ended) = reaped.ended.iter().find(|ended| ended.pid == pid)
         {
             self.command = CommandState::Ended(ended.status);
+            self.handles_sigint &= !(ended.killed && ended.status == status_of(Signal::INT));
         }
         if matches!(self.command, CommandState::Ended(_)) && !reaped.ended.is_empty() {
             self.leftovers.look();
@@ -220,6 +229,9 @@ impl Work for Guarded<'_> {
     }
 
     fn forward(&mut self, signal: Signal) -> io::Result<()> {
+        if signal == Signal::INT {
+            self.handles_sigint = matches!(self.command, CommandState::Running(_));
+        }
         match self.command {
             CommandState::Running(pid) => forward_signal(signal, pid),
             CommandState::Ended(_) => Descendants::of(getpid())?.signal(&[signal]),

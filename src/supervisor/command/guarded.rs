@@ -17,6 +17,7 @@ use tokio::signal::unix::{Signal as Arrivals, SignalKind, signal};
 use super::channel::GuardSender;
 use super::processes::{Descendants, is_stopped, reap};
 use crate::exit::FAILED;
+use crate::interrupt;
 use crate::timing::KILL_AGAIN_AFTER;
 
 /// How this program starts itself again.
@@ -185,6 +186,9 @@ impl GuardedCommand {
                 continue;
             }
             if no_child_left || !guard.was_killed {
+                if guard.channel.take_handled_sigint() {
+                    interrupt::forget();
+                }
                 // As process 1 of a container, this process may have other children.
                 return Ok(guard.status.unwrap_or(FAILED));
             }

@@ -114,7 +114,7 @@ fn every_change_is_delivered_once_across_restarts() {
     cluster.nodes[other].put("w/a", "4");
     cluster.restart_node(node);
     watcher.until_values(&["1", "2", "3", "4"]);
-    assert_eq!(watcher.end(Signal::INT), Some(0));
+    assert_eq!(watcher.end(Signal::INT), None, "it ends by the signal");
     cluster.nodes[node].kill();
     watcher.start(&socket, &[], "");
     wait_until("the watch waits for the daemon", || {

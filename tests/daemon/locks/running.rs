@@ -4,6 +4,7 @@
 //! The tests in `src/cli` cover signals, hooks and killed supervisors, with a simulated daemon.
 
 use std::fs;
+use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -133,8 +134,8 @@ fn restart_option_runs_an_ended_command_again() {
     other.until("state", "held");
     drop(other);
     signal(holder.0.id(), Signal::INT);
-    let code = holder.until_ended().code();
-    assert!(code == Some(130) || code == Some(3), "{code:?}");
+    let status = holder.until_ended();
+    assert!(status.signal() == Some(Signal::INT.as_raw()) || status.code() == Some(3), "{status}");
     assert_eq!(run(&[]).until_ended().code(), Some(3));
 }
 

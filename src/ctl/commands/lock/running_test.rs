@@ -171,6 +171,20 @@ async fn leave_an_orphan(scene: &Scene, one: Pid) {
     scene.until(|| orphan().is_none()).await;
 }
 
+/// An attempt to end by the signal would crash process 1.
+#[tokio::test]
+async fn process_one_reports_sigint_with_its_status() {
+    if !can_be_process_one() {
+        return;
+    }
+    let prefix = vec!["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"];
+    let script = r#"echo $$ > "$DIR/command"; exec sleep 300"#;
+    let mut scene = Setup { prefix, ..Setup::default() }.shell(script);
+    scene.pids(&["command"]).await;
+    kill_process(process_one(&scene), Signal::INT).unwrap();
+    assert_eq!(scene.code().await, 128 + 2);
+}
+
 /// The kernel hides unhandled signals from process 1, and hands all orphans to it.
 #[tokio::test]
 async fn process_one_receives_signals_and_reaps_orphans() {
