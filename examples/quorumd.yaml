@@ -140,8 +140,9 @@ limits:
   #value_bytes: "1MiB"
   # Longest request body, not below value_bytes. Up to 1536KiB.
   #request_bytes: "1536KiB"
-  # Maximum number of operations in one transaction. Up to 128.
-  #txn_operations: 128
+  # Maximum number of operations in one transaction. Up to 1000; at most 128 on the etcd-compatible
+  # API.
+  #txn_operations: 1000
   # Maximum number of connections. One user can have half of them. Watches, lock waits and lease
   # streams can use three quarters. Up to 65536; each connection needs two file descriptors.
   #connections: 8192

@@ -111,6 +111,10 @@ features! {
     /// The operation `AnnounceRestart` prolongs only the leases that it names, and its daemon's
     /// next boot can end it on time.
     ListedRestarts = 10,
+    /// A transaction may have as many operations as an entry may change keys.
+    LargeTxns = 10,
+    /// A backup has the revisions of its history, and the pauses and drains.
+    BackupHistories = 10,
 }
 
 impl Feature {

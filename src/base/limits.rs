@@ -32,10 +32,13 @@ pub const REQUEST_BYTES_MAX: usize = 1024 * 1024 + 512 * 1024;
 /// Maximum length in bytes of an encoded command in the log: the largest request and a header. The
 /// encoding is shorter than the JSON of the request.
 pub const COMMAND_BYTES_MAX: usize = REQUEST_BYTES_MAX + 16 * 1024;
-/// Maximum number of comparisons in a transaction, and of operations in each of its two lists.
+/// Maximum number of comparisons in a transaction, and of operations in each of its two lists, on
+/// the etcd-compatible API and before format 10.
 pub const TXN_OPERATIONS_MAX: usize = 128;
-/// Maximum number of operations and comparisons in one list, together with its nested transactions.
-/// Before format 10, it is [`TXN_OPERATIONS_MAX`].
+/// The same limit on the HTTP API and in the log, from format 10 on.
+pub const LARGE_TXN_OPERATIONS_MAX: usize = ENTRY_CHANGES_MAX;
+/// Maximum number of operations and comparisons in one list on the etcd-compatible API, together
+/// with its nested transactions. Before format 10, it is [`TXN_OPERATIONS_MAX`].
 pub const TXN_NESTED_OPERATIONS_MAX: usize = 512;
 /// Maximum number of transactions inside of each other.
 pub const TXN_DEPTH_MAX: usize = 8;

@@ -294,8 +294,9 @@ fn too_many_items_are_refused_before_they_are_decoded() {
     assert_eq!(FrameDecoder::new().next(&mut frame), refused);
 
     let operation = TxnOperation::Get(Selection::Prefix(Bytes::new()));
-    let txn = Txn { then: vec![operation; limits::TXN_OPERATIONS_MAX + 1], ..Txn::default() };
-    let refused = Err(WireError::TooLong { limit: limits::TXN_OPERATIONS_MAX });
+    let limit = limits::LARGE_TXN_OPERATIONS_MAX;
+    let txn = Txn { then: vec![operation; limit + 1], ..Txn::default() };
+    let refused = Err(WireError::TooLong { limit });
     assert_eq!(decode_command(&encode_command(&with(Operation::Txn(txn)))), refused);
 }
 

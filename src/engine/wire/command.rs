@@ -368,9 +368,9 @@ pub(super) fn check_process(bind: Bind, process: &Option<String>) -> Result<(), 
 
 message! {
     Txn, checked by check_txn {
-        1 compares: 0..=limits::TXN_OPERATIONS_MAX,
-        2 then: 0..=limits::TXN_OPERATIONS_MAX,
-        3 or_else: 0..=limits::TXN_OPERATIONS_MAX,
+        1 compares: 0..=limits::LARGE_TXN_OPERATIONS_MAX,
+        2 then: 0..=limits::LARGE_TXN_OPERATIONS_MAX,
+        3 or_else: 0..=limits::LARGE_TXN_OPERATIONS_MAX,
     }
     Compare { 1 keys, 2 op, .. field }
 }
@@ -382,7 +382,7 @@ fn check_txn(txn: Txn) -> Result<Txn, WireError> {
     if txn.depth() > limits::TXN_DEPTH_MAX {
         return Err(WireError::Malformed("too many nested transactions"));
     }
-    let limit = limits::TXN_NESTED_OPERATIONS_MAX;
+    let limit = limits::LARGE_TXN_OPERATIONS_MAX;
     match txn.longest_list() > limit {
         true => Err(WireError::TooLong { limit }),
         false => Ok(txn),

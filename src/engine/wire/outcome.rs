@@ -20,7 +20,7 @@ one_of! {
         7 Put { 1 revision, 2 create_revision, 3 version },
         8 Refused(0),
         9 Released(revision),
-        10 Txn { 1 succeeded, 2 results: 0..=limits::TXN_OPERATIONS_MAX, 4 revision },
+        10 Txn { 1 succeeded, 2 results: 0..=limits::LARGE_TXN_OPERATIONS_MAX, 4 revision },
         11 Revoked { 1 revoked, 2 revision },
         12 TimeLeft(0),
     }
@@ -28,7 +28,7 @@ one_of! {
         1 Deleted(0),
         2 Got(0),
         3 Put { 2 create_revision, 3 version },
-        4 Txn { 1 succeeded, 2 results: 0..=limits::TXN_OPERATIONS_MAX },
+        4 Txn { 1 succeeded, 2 results: 0..=limits::LARGE_TXN_OPERATIONS_MAX },
     }
     Refusal {
         1 Compacted(compact_revision),

@@ -130,7 +130,7 @@ fn each_value_is_checked_by_itself() {
     check(
         "limits: {txn_operations: 0, connections: many}",
         &[
-            "f:6:26: `limits.txn_operations` must be a number between 1 and 128; found 0",
+            "f:6:26: `limits.txn_operations` must be a number between 1 and 1000; found 0",
             "f:6:42: `limits.connections` must be a number between 1 and 65536; found \"many\"",
         ],
     );

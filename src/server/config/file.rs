@@ -218,7 +218,7 @@ fn read_limits(node: Option<&Node>, report: &mut Report) -> LimitSettings {
         txn_operations: section.number(
             "txn_operations",
             report,
-            at_most(limits::TXN_OPERATIONS_MAX),
+            at_most(limits::LARGE_TXN_OPERATIONS_MAX),
         ),
         connections: section.number("connections", report, (1, 65_536)),
     };

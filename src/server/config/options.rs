@@ -236,7 +236,7 @@ impl Default for Limits {
             key_bytes: limits::KEY_BYTES_MAX,
             value_bytes: limits::VALUE_BYTES_MAX,
             request_bytes: limits::REQUEST_BYTES_MAX,
-            txn_operations: limits::TXN_OPERATIONS_MAX,
+            txn_operations: limits::LARGE_TXN_OPERATIONS_MAX,
             connections: limits::CONNECTIONS_MAX,
         }
     }

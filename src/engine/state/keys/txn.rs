@@ -160,8 +160,9 @@ impl StateMachine {
             };
 
             // A read also returns what the list has written before, so one large value can be read
-            // many times.
-            let written = puts.iter().copied().filter(|(key, _)| selection.contains(key));
+            // many times. A deletion covers no put of its list.
+            let earlier = if is_get { puts.as_slice() } else { &[] };
+            let written = earlier.iter().copied().filter(|(key, _)| selection.contains(key));
             let stored = self.keys.selected(selection).map(|(key, history)| {
                 let value = history.newest().content.as_ref().map(|content| &content.value);
                 (key, value)
@@ -300,11 +301,15 @@ impl<'a> Writes<'a> {
         Ok(all)
     }
 
+    /// Looks keys up, because leases wait while an import of many puts and deletions is checked.
     fn clashes_with(&self, next: &Self) -> bool {
-        let deletes = |deletes: &[&Selection], key: &Bytes| {
-            deletes.iter().any(|selection| selection.contains(key))
+        let is_written = |key: &&Bytes| {
+            self.puts.contains(key) || self.deletes.iter().any(|deleted| deleted.contains(key))
         };
-        next.puts.iter().any(|key| self.puts.contains(key) || deletes(&self.deletes, key))
-            || self.puts.iter().any(|key| deletes(&next.deletes, key))
+        let covers_put = |deleted: &&'a Selection| {
+            let puts = self.puts.range::<&Bytes, _>(deleted.start()..);
+            puts.take_while(|key| deleted.reaches(key)).any(|key| deleted.contains(key))
+        };
+        next.puts.iter().any(is_written) || next.deletes.iter().any(covers_put)
     }
 }

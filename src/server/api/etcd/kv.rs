@@ -94,7 +94,7 @@ async fn delete_by_name(
     let one = |kv: &KeyValue| {
         deletion(DeleteRangeRequest { key: kv.key.clone(), prev_kv, ..Default::default() })
     };
-    for part in listed.kvs.chunks(call.context.options.txn_operations_max) {
+    for part in listed.kvs.chunks(super::txn::operations_max(call)) {
         let responses = run(call, part.iter().map(one).collect()).await;
         let responses =
             responses.map_err(|it| if all.deleted > 0 { it.after_write() } else { it })?;

@@ -29,7 +29,7 @@ use crate::node::Consistency;
 const TRIES: usize = 20;
 
 pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, Fault> {
-    let mut wanted = rights(&request, call.context.options.txn_operations_max)?;
+    let mut wanted = rights(&request, operations_max(&call))?;
     if request.encoded_len() > limits::REQUEST_BYTES_MAX {
         return Err(TOO_LARGE);
     }
@@ -77,6 +77,11 @@ pub(super) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
         return respond(&call, &request, reads, ran).await;
     }
     Err(TIMED_OUT)
+}
+
+/// Returns the maximum length of a list in a transaction, which is at most etcd's default.
+pub(super) fn operations_max(call: &Call) -> usize {
+    call.context.options.txn_operations_max.min(limits::TXN_OPERATIONS_MAX)
 }
 
 /// Waits for room for the records that the transaction may return, before it writes anything.

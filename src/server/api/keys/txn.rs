@@ -1,7 +1,7 @@
 //! Handles `POST /v1/txn` and `POST /v1/compact`.
 
 use http::StatusCode;
-use quorumd_base::{LeaseId, Revision, is_reserved_prefix, limits};
+use quorumd_base::{Feature, LeaseId, Revision, is_reserved_prefix, limits};
 use quorumd_client::messages::{
     CompactAnswer, CompactRequest, Compare as CompareView, CompareOp as CompareOpView, Field,
     Operand, Target, TxnAnswer, TxnOperation as OperationView, TxnRequest, TxnResult as ResultView,
@@ -151,8 +151,17 @@ async fn run_txn(
     Ok(machine.read_txn(&txn))
 }
 
+/// Returns the maximum length of a list in a transaction. Every member must be able to decode it.
+fn operations_max(context: &Context) -> usize {
+    let configured = context.options.txn_operations_max;
+    match Feature::LargeTxns.is_in(context.node.view().machine.format()) {
+        true => configured,
+        false => configured.min(limits::TXN_OPERATIONS_MAX),
+    }
+}
+
 fn read(context: &Context, request: TxnRequest) -> Result<Txn, ApiError> {
-    let max = context.options.txn_operations_max;
+    let max = operations_max(context);
     let lists = [
         ("\"if\"", request.compares.len()),
         ("\"then\"", request.then.len()),

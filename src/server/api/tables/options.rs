@@ -53,7 +53,7 @@ impl Default for Options {
             key_bytes_max: limits::KEY_BYTES_MAX,
             value_bytes_max: limits::VALUE_BYTES_MAX,
             request_bytes_max: limits::REQUEST_BYTES_MAX,
-            txn_operations_max: limits::TXN_OPERATIONS_MAX,
+            txn_operations_max: limits::LARGE_TXN_OPERATIONS_MAX,
             grace: Span::from_secs(5),
             metrics_elections: Vec::new(),
         }

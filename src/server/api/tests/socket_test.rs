@@ -397,7 +397,7 @@ async fn transactions_compare_and_do_one_list() {
     let twice = server.ask("POST", "/v1/txn", &[], twice.to_string()).await;
     assert_eq!(refused(&twice, 400, "invalid_request")["applied"], "no");
     let operation = json!({"get": {"key": "k"}});
-    let many = json!({"then": vec![operation; 129]}).to_string();
+    let many = json!({"then": vec![operation; 1_001]}).to_string();
     refused(&server.ask("POST", "/v1/txn", &[], many).await, 413, "too_large");
     let compacted = server.ask("POST", "/v1/compact", &[], r#"{"revision": 3}"#).await;
     assert_eq!(compacted.json(), json!({"compact_revision": 3, "revision": 3}));

@@ -4,8 +4,9 @@
 
 use serde::de::DeserializeOwned;
 
-/// Maximum number of objects and lists. The largest request lists 1,000 members.
-pub const CONTAINERS_MAX: usize = 4_096;
+/// Maximum number of objects and lists. The largest request is a transaction, with one object for
+/// each of 1,000 comparisons, and two for each of 2,000 operations.
+pub const CONTAINERS_MAX: usize = 5_120;
 /// Maximum number of their items. A user can have 65,536 groups.
 pub const ITEMS_MAX: usize = 70_000;
 
