@@ -1,7 +1,8 @@
 //! Sets up, starts and stops the daemon of one host, with the commands that an operator uses.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
@@ -51,21 +52,31 @@ impl Host {
     }
 
     /// Starts `quorumd init` or `quorumd join`, with `arguments` and the settings of this host.
-    pub fn start_setup(&mut self, arguments: &[&str]) -> Result<()> {
+    pub fn start_setup(&mut self, arguments: &[&str], token: Option<&str>) -> Result<()> {
         let listen = self.free_address()?;
         let mut command = Command::new(&self.program);
         command.args(arguments).args(["--name", &self.name, "--listen", &listen.to_string()]);
         command.arg("--config-dir").arg(self.directory.join("etc"));
         command.arg("--data-dir").arg(self.directory.join("data"));
         command.arg("--socket").arg(self.socket());
+        if let Some(token) = token {
+            command.arg("--token-file").arg(self.write_token("join.token", token)?);
+        }
         self.spawn(command)
+    }
+
+    fn write_token(&self, name: &str, token: &str) -> Result<PathBuf> {
+        let path = self.directory.join(name);
+        fs::write(&path, token)?;
+        fs::set_permissions(&path, Permissions::from_mode(0o600))?;
+        Ok(path)
     }
 
     /// Writes the configuration of a learner that joins by itself when its daemon starts.
     pub fn configure_with_token(&self, token: &str) -> Result<()> {
         let listen = self.free_address()?.to_string();
         self.configure(&[("listen", json!(listen)), ("token_file", json!("join.token"))])?;
-        Ok(fs::write(self.directory.join("etc/join.token"), token)?)
+        self.write_token("etc/join.token", token).map(drop)
     }
 
     /// Writes a configuration with the name and paths of this host, and these settings.

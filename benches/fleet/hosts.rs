@@ -97,17 +97,17 @@ impl Fleet {
 
     /// Creates the cluster on the first host, and joins the other voters.
     pub async fn add_voters(&mut self) -> Result<()> {
-        self.add_voter(&["init"]).await?;
+        self.add_voter(&["init"], None).await?;
         for _ in 1..VOTERS {
             let token = self.create_token("voter", "hosts=1").await?;
-            self.add_voter(&["join", "--voter", &token]).await?;
+            self.add_voter(&["join", "--voter"], Some(&token)).await?;
         }
         Ok(())
     }
 
-    async fn add_voter(&mut self, setup: &[&str]) -> Result<()> {
+    async fn add_voter(&mut self, setup: &[&str], token: Option<&str>) -> Result<()> {
         let mut host = self.create_host()?;
-        host.start_setup(setup)?;
+        host.start_setup(setup, token)?;
         host.start_after_exit().await?;
         let holder = hold_lock(&host, self.bind).await?;
         retry(async || {
@@ -167,7 +167,7 @@ impl Fleet {
         let mut host = self.create_host()?;
         match self.learners {
             Learners::Ephemeral => host.configure_with_token(token)?,
-            Learners::Permanent => host.start_setup(&["join", token])?,
+            Learners::Permanent => host.start_setup(&["join"], Some(token))?,
         }
         Ok(host)
     }

@@ -82,8 +82,7 @@ pub fn run(host: &Host, program: &str, arguments: &str) -> Result<String, Option
         return Ok(String::from_utf8(output.stdout).unwrap().trim().to_owned());
     }
     let error = String::from_utf8_lossy(&output.stderr).replace('\n', " ");
-    let shown = arguments.split(" qd1.").next().unwrap_or_default();
-    host.recorder.note(format!("`{shown}` fails with {}: {error}", output.status));
+    host.recorder.note(format!("`{arguments}` fails with {}: {error}", output.status));
     Err(output.status.code())
 }
 
@@ -130,7 +129,9 @@ impl Operator<'_> {
         self.insist(&format!("{} joins", host.name), || {
             let token = self.on_leader(&format!("token create --role {role}{token_options}"))?;
             host.disk.erase();
-            install(self.cluster, host, "join", &format!("{voter}{token}"))
+            let file = host.home.join("join.token");
+            std::fs::write(&file, token).unwrap();
+            install(self.cluster, host, "join", &format!("{voter}--token-file {}", file.display()))
         })?;
         self.insist(&format!("{} becomes a {role}", host.name), || {
             let own = query(host, "/v1/status").filter(|status| status["ready"] == true)?;

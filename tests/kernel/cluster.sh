@@ -33,7 +33,7 @@ add_guest() {
     resume "$1" "$INSTALLED"
     token=$(ctl token create 2>/dev/null)
     on "$1" "echo $number >/etc/guest-number; identity
-        quorumd join --name $1 --listen 10.0.0.$number:7400 $token >/dev/null
+        echo $token | quorumd join --token-file - --name $1 --listen 10.0.0.$number:7400 >/dev/null
         echo '$RAFT' >>/etc/quorumd/quorumd.yaml
         systemctl start quorumd iscsid
         iscsiadm --mode discovery --type sendtargets --portal $HOST_IP --login >/dev/null

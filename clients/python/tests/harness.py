@@ -86,8 +86,8 @@ def _reserve_address() -> str:
     return f"127.0.0.1:{port.getsockname()[1]}"
 
 
-def _run(*arguments: str) -> str:
-    made = subprocess.run([PROGRAM, *arguments], capture_output=True, text=True)
+def _run(*arguments: str, stdin: str = "") -> str:
+    made = subprocess.run([PROGRAM, *arguments], input=stdin, capture_output=True, text=True)
     assert made.returncode == 0, made.stderr
     return made.stdout.strip()
 
@@ -95,7 +95,9 @@ def _run(*arguments: str) -> str:
 class Node:
     """`socket`, `client` and `process` are the sidecar's. `admin` and `daemon` are the member's."""
 
-    def __init__(self, name: str, *command: str, first: "Node | None" = None) -> None:
+    def __init__(
+        self, name: str, *command: str, first: "Node | None" = None, token: str = ""
+    ) -> None:
         self.home = Path(tempfile.mkdtemp(prefix="q"))
         _at_exit.callback(shutil.rmtree, self.home)
         self.socket = self.home / "s"
@@ -107,7 +109,7 @@ class Node:
             f"--data-dir={self.home}/data",
             f"--socket={self.socket}",
         ]
-        _run(*command, *flags)
+        _run(*command, *flags, stdin=token)
         self._token: Path = first._token if first else self.home / "agent.token"
         agent = self._prepare_agent(name) if _HAS_AGENTS else None
         self._arguments = ["run", f"--config={self.home}/quorumd.yaml"]
@@ -168,7 +170,7 @@ def cluster() -> list[Node]:
     client = nodes[0].admin
     for name in "n2", "n3":
         token = client.create_token(role="voter").token
-        nodes.append(Node(name, "join", "--voter", token, first=nodes[0]))
+        nodes.append(Node(name, "join", "--voter", "--token-file=-", first=nodes[0], token=token))
     until(lambda: [(m.role, m.becomes) for m in client.members().members] == [("voter", None)] * 3)
     return nodes
 

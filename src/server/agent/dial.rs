@@ -25,7 +25,8 @@ use crate::peer::transport::stall::{Delivery, OneWayStall};
 use crate::peer::transport::tcp_info::sending;
 use crate::pki::{AgentToken, Pin, PkiError, Urgency};
 use crate::sidecar::protocol::{
-    BEAT_EVERY, Beat, CA_HEADER, HOST_HEADER, PROCESS_HEADER, SESSION_PATH, VERSION_HEADER,
+    BEAT_EVERY, Beat, CA_HEADER, HOST_HEADER, PROCESS_HEADER, PUBLIC_TOKEN_HEADER, SESSION_PATH,
+    VERSION_HEADER,
 };
 
 /// The scheme and authority of all requests. HTTP/2 needs them, and members ignore them.
@@ -101,6 +102,7 @@ impl From<hyper::Error> for Fault {
 pub(super) struct Introduction {
     pub(super) host: String,
     pub(super) token: AgentToken,
+    pub(super) has_public_token: bool,
     /// Trusted besides the token's CA.
     pub(super) cas: Vec<Pin>,
     pub(super) urgency: Urgency,
@@ -124,6 +126,8 @@ pub(super) struct Session {
     /// What the members call this agent.
     pub(super) name: String,
     pub(super) token: AgentToken,
+    /// What the agent has told the member.
+    pub(super) has_public_token: bool,
     /// The candidates that may not lead, according to the last beat.
     pub(super) barred: Vec<String>,
     beats: Incoming,
@@ -233,7 +237,7 @@ impl Session {
 
     async fn handshake(connected: Connected, agent: Introduction) -> Result<Self, Fault> {
         let Connected { address, ip, tcp } = connected;
-        let Introduction { host, token, cas, urgency } = agent;
+        let Introduction { host, token, has_public_token, cas, urgency } = agent;
         let tls = token.client_config_with(&cas, urgency)?;
         tcp.set_nodelay(true)?;
         let socket = Closing(tcp.as_fd().try_clone_to_owned()?.into());
@@ -252,11 +256,14 @@ impl Session {
 
         let host = host.parse().expect("the name of a node is a valid header");
         let link = Arc::new(Link { address, host, sender });
-        let request = Request::get(format!("{ORIGIN}{SESSION_PATH}"))
+        let mut request = Request::get(format!("{ORIGIN}{SESSION_PATH}"))
             .header(VERSION_HEADER, quorumd_base::VERSION)
             .header(PROCESS_HEADER, *PROCESS)
-            .header(CA_HEADER, token.ca().to_string())
-            .body(Full::default());
+            .header(CA_HEADER, token.ca().to_string());
+        if has_public_token {
+            request = request.header(PUBLIC_TOKEN_HEADER, "1");
+        }
+        let request = request.body(Full::default());
         let (head, beats) = link.send(request.expect("its parts are valid")).await?.into_parts();
         if !head.status.is_success() {
             let body = Limited::new(beats, MESSAGE_BYTES_MAX).collect().await.ok();
@@ -271,6 +278,7 @@ impl Session {
             cas,
             name: String::new(),
             token,
+            has_public_token,
             barred: Vec::new(),
             beats,
             dispatcher,

@@ -20,7 +20,7 @@ use super::nearest::{Connected, Connector};
 use super::uplink::Health;
 use super::{Grants, Options, token_file};
 use crate::peer::transport::socket::SYN_REPEATED_AFTER;
-use crate::pki::{AgentToken, Pin, Urgency};
+use crate::pki::{Pin, Urgency};
 
 /// The longest wait for each attempt that is still open, before another address is dialed.
 const STAGGER: Duration = Duration::from_millis(400);
@@ -58,7 +58,7 @@ pub(super) struct Dialer {
     last: Option<LastMember>,
     /// The pass of the last result. The next search begins with the next IP address of each name.
     last_pass: usize,
-    token_in_file: watch::Receiver<AgentToken>,
+    token_in_file: watch::Receiver<token_file::Found>,
 }
 
 /// The member that the agent is leaving.
@@ -156,10 +156,15 @@ impl Dialer {
         self.last = Some(LastMember { address, ip: session.ip, health });
     }
 
-    /// Returns true if the file has another valid token than the session has used.
+    /// Returns true if the file has another valid token than the session has used, or if its
+    /// member would report the wrong thing about who can read the file.
     pub(super) fn has_new_token(&mut self, session: &Session) -> bool {
         self.read_token();
-        self.options.token != session.token
+        self.options.token != session.token || self.has_public_token() != session.has_public_token
+    }
+
+    fn has_public_token(&self) -> bool {
+        self.token_in_file.borrow().exposure.is_some()
     }
 
     /// Dials until a member is ready. An attempt that hangs only delays the next one.
@@ -282,6 +287,7 @@ impl Dialer {
         Introduction {
             host: self.options.name.clone(),
             token: self.options.token.clone(),
+            has_public_token: self.has_public_token(),
             cas: self.cas.clone(),
             urgency: self.urgency(),
         }
@@ -325,12 +331,12 @@ impl Dialer {
     }
 
     fn read_token(&mut self) {
-        let token = self.token_in_file.borrow();
+        let token = &self.token_in_file.borrow().token;
         // The old CA may be compromised, so nothing that it has vouched for stays trusted.
         if token.ca() != self.options.token.ca() {
             self.cas.clear();
         }
-        self.options.token.clone_from(&token);
+        self.options.token.clone_from(token);
     }
 }
 

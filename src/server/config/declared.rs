@@ -39,6 +39,14 @@ pub enum Declared {
     },
 }
 
+impl Declared {
+    /// Returns the file with the secret or the join token.
+    pub(crate) fn file(&self) -> &Path {
+        let (Self::Voter { secret_file: file } | Self::Learner { token_file: file, .. }) = self;
+        file
+    }
+}
+
 /// Whether voters that are all empty form a cluster without a request from an operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Bootstrap {

@@ -29,13 +29,10 @@ const OTHER_CA_ADVICE: &str =
 /// The command line options of `quorumd join`.
 #[derive(Args, Debug)]
 pub struct JoinOptions {
-    /// Join token from `quorumctl token create`. Other users of this host can see it in the process
-    /// list: use --token-file to hide it
-    #[arg(required_unless_present = "token_file", conflicts_with = "token_file")]
-    token: Option<String>,
-    /// File that contains the join token; "-" reads standard input, or prompts on a terminal
+    /// File with the join token from `quorumctl token create`; "-" reads standard input, or prompts
+    /// on a terminal
     #[arg(long, value_name = "FILE")]
-    token_file: Option<PathBuf>,
+    token_file: PathBuf,
     #[command(flatten)]
     place: NodeOptions,
     /// Become a voter after catching up, instead of a learner; the token must allow this
@@ -124,23 +121,16 @@ fn create_node(options: &JoinOptions) -> Result<(), Failure> {
 
 fn read_token(options: &JoinOptions) -> anyhow::Result<String> {
     let mut text = Vec::new();
-    match (&options.token, &options.token_file) {
-        (Some(token), _) => return Ok(token.clone()),
-        (None, Some(path)) if path == Path::new("-") && std::io::stdin().is_terminal() => {
-            text = ask_secret(
-                "Paste the join token (it is not shown), and press Enter: ",
-                TOKEN_BYTES_MAX,
-            )?;
-        }
-        (None, Some(path)) if path == Path::new("-") => {
-            std::io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut text)?;
-        }
-        (None, Some(path)) => {
-            let file = fs::File::open(path);
-            let file = file.with_context(|| format!("cannot read {}", path.display()))?;
-            file.take(TOKEN_BYTES_MAX).read_to_end(&mut text)?;
-        }
-        (None, None) => bail!("no join token: use TOKEN or --token-file"),
+    let path = &options.token_file;
+    if path != Path::new("-") {
+        let file =
+            fs::File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
+        file.take(TOKEN_BYTES_MAX).read_to_end(&mut text)?;
+    } else if std::io::stdin().is_terminal() {
+        let question = "Paste the join token (it is not shown), and press Enter: ";
+        text = ask_secret(question, TOKEN_BYTES_MAX)?;
+    } else {
+        std::io::stdin().take(TOKEN_BYTES_MAX).read_to_end(&mut text)?;
     }
     Ok(decode_text(&text).context("cannot read the join token")?.into_owned())
 }

@@ -1,6 +1,7 @@
 //! Finds files that give power over a node, and are open to other users.
 //!
 //! The daemon still uses them: the harm may be done, and refusing to start would add an outage.
+//! Only a voter without data refuses a public secret (`daemon/files/volume.rs`).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,6 +11,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags, StatVfsMountFlags, open, statvfs};
 
+/// Container engines and systemd deliver secrets here, where there are no other users.
+const SECRET_MOUNTS: [&str; 3] = ["/run/secrets", "/var/run/secrets", "/run/credentials"];
+
 /// The files of a node that other users must not get at.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GuardedFiles {
@@ -17,6 +21,8 @@ pub struct GuardedFiles {
     pub keys: Vec<PathBuf>,
     /// Files that they must not change.
     pub others: Vec<PathBuf>,
+    /// The cluster's secret or the join token, which they must not read.
+    pub secret: Option<PathBuf>,
 }
 
 impl GuardedFiles {
@@ -26,8 +32,39 @@ impl GuardedFiles {
         let others = self.others.iter().filter(|file| !self.keys.contains(file));
         let others: BTreeSet<&Path> = others.map(PathBuf::as_path).chain(directories).collect();
         let keys = self.keys.iter().filter_map(|key| open_key(key));
-        keys.chain(others.into_iter().filter_map(changeable)).collect()
+        let secret = self.secret.as_deref().and_then(public_secret);
+        keys.chain(secret).chain(others.into_iter().filter_map(changeable)).collect()
     }
+}
+
+/// Returns what to do if every user of this host can read a file with a secret or a token.
+pub fn public_secret(file: &Path) -> Option<String> {
+    let mode = secret_mode(file)?;
+    let is_open = |directory: &Path| directory.metadata().is_ok_and(|it| it.mode() & 0o001 != 0);
+    let is_reachable = file.canonicalize().ok()?.ancestors().skip(1).all(is_open);
+    (mode & 0o004 != 0 && is_reachable).then(|| {
+        format!(
+            "all users of this host can read {0} (mode {mode:04o}): run `chmod 600 {0}`, and \
+             replace its content if somebody may have copied it",
+            file.display()
+        )
+    })
+}
+
+/// Returns a warning if only a group or a closed directory keeps a secret from being public.
+pub fn loose_secret(file: &Path) -> Option<String> {
+    (secret_mode(file)? & 0o044 != 0 && public_secret(file).is_none()).then(|| {
+        format!("other users may be able to read the secret: run `chmod 600 {}`", file.display())
+    })
+}
+
+/// Returns `None` if the mode says nothing: for a pipe, and for what a container engine mounts.
+fn secret_mode(file: &Path) -> Option<u32> {
+    let found = file.metadata().ok().filter(fs::Metadata::is_file)?;
+    let target = file.canonicalize().ok()?;
+    let is_delivered =
+        SECRET_MOUNTS.iter().any(|it| file.starts_with(it) || target.starts_with(it));
+    (!is_delivered && !is_mounted_read_only(file)).then_some(found.mode() & 0o777)
 }
 
 fn open_key(key: &Path) -> Option<String> {

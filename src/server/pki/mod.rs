@@ -61,7 +61,7 @@ pub use authority::{Authority, Issued, Validity, is_signed_successor};
 pub use credentials::Credentials;
 pub use error::{IdentityFault, PkiError, TokenFault};
 pub use expiry::{EXPIRY_WARNING, Expiry, ExpiryKind, Renewal, not_after};
-pub use exposure::GuardedFiles;
+pub use exposure::{GuardedFiles, loose_secret, public_secret};
 pub(crate) use files::drain_pipe;
 pub use files::{read_pem, replace_file, replace_obstacle};
 pub(crate) use first_key::first_key;

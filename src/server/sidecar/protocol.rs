@@ -32,6 +32,8 @@ pub const HOST_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-host"
 pub const VERSION_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-version");
 /// The pin of the CA that the agent's token names, in the same request.
 pub const CA_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-ca");
+/// Is in the same request if all users of the agent's host can read its token.
+pub const PUBLIC_TOKEN_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-public-token");
 /// A random number in the same request, which all connections of one process of an agent share.
 pub const PROCESS_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-process");
 /// A random number, under which the agent later ends this grant of a timed lock.

@@ -1,6 +1,7 @@
 //! Creates, replaces and revokes the tokens of agents.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
@@ -10,9 +11,11 @@ use rustls::client::AlwaysResolvesClientRawPublicKeys;
 use rustls::sign::CertifiedKey;
 
 use super::port::one_voter;
+use crate::setup::join::hosts::{problem, until_problem};
 use crate::support::agents::{ALL, AgentCluster, Direct};
 use crate::support::harness::{
-    CLUSTER, Node, Port, ctl, expect_ctl, has, program, quorumd, test_directory, wait_until,
+    CLUSTER, Node, Options, Port, ctl, expect_ctl, has, program, quorumd, report_skipped,
+    test_directory, wait_until,
 };
 use crate::support::http::{get, put};
 
@@ -254,4 +257,31 @@ fn a_rotation_warns_of_agents_whose_member_is_down() {
 
     let said = ctl(agents.cluster.socket(1), &["ca", "rotate"]).2;
     assert!(said.contains("give all agents new tokens"), "{said}");
+}
+
+#[test]
+fn an_agent_starts_with_a_public_token_and_doctor_reports_it_until_it_is_private() {
+    let agents =
+        AgentCluster::with(&Options { size: Some(1), ..Options::default() }, &[("shop", ALL)]);
+    let (member, mut agent) = (&agents.cluster.nodes[0], agents.agent("shop", "app1"));
+    assert_eq!(problem(member, "agent_token_exposed"), None);
+
+    let directory = test_directory();
+    let set_mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
+    set_mode(directory.path(), 0o755).unwrap();
+    if directory.path().ancestors().any(|it| it.metadata().unwrap().permissions().mode() & 1 == 0) {
+        return report_skipped("other users cannot enter the temporary directory");
+    }
+    let original = std::mem::replace(&mut agent.token, directory.path().join("token"));
+    fs::copy(original, &agent.token).unwrap();
+    set_mode(&agent.token, 0o644).unwrap();
+    agent.restart();
+    until_problem(member, "agent_token_exposed", "app1");
+    assert!(expect_ctl(&member.socket, 4, "doctor").contains("the token of @shop"));
+    wait_until("the agent names the file", || agent.log().find("chmod 600"));
+
+    set_mode(&agent.token, 0o600).unwrap();
+    wait_until("the problem ends", || {
+        problem(member, "agent_token_exposed").is_none().then_some(())
+    });
 }

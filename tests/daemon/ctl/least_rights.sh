@@ -74,7 +74,7 @@ is_ready() { root --socket "/run/n$1/socket" status -o json | has '"ready": ?tru
 
 # Adds the learner n2. `stop` ends its daemon.
 join_n2() {
-    create_node 2 join "$(quorumctl token create --role learner)"
+    quorumctl token create --role learner | create_node 2 join --token-file -
     start_node 2
     eventually is_ready 2
 }

@@ -6,6 +6,7 @@ mod health;
 mod inputs;
 mod learners;
 mod outage;
+mod public_secrets;
 mod rebuild;
 mod rivals;
 mod strangers;
@@ -13,7 +14,7 @@ mod volumes;
 mod voters;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use tempfile::TempDir;
@@ -101,6 +102,11 @@ fn expect(status: i32, command: &mut Command) -> String {
 #[track_caller]
 fn ctl(node: &Node, line: &str) -> String {
     expect_ctl(&node.socket, 0, line)
+}
+
+/// Saves a join token as `quorumctl token create >FILE` does.
+fn save_token(file: &Path, token: &str) {
+    quorumd::support::os::replace_file(file, 0o600, token).unwrap();
 }
 
 fn lose_volume(node: &mut Node) {

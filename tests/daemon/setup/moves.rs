@@ -131,7 +131,7 @@ impl Lan {
     fn create_token(&self) {
         let output = quorumctl(&self.hosts[0].socket).args(["token", "create"]).output().unwrap();
         assert!(output.status.success(), "{output:?}");
-        fs::write(self.file("token"), output.stdout).unwrap();
+        quorumd::support::os::replace_file(&self.file("token"), 0o600, output.stdout).unwrap();
     }
 
     fn add_learner(&mut self) {

@@ -1,13 +1,13 @@
 //! Shows the problems of this member's agents in its status and its metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorumd_client::messages::StatusAnswer;
-use quorumd_client::messages::health::HealthCode;
+use quorumd_client::messages::health::{HealthCode, names};
 
 use super::headroom::{NOTES_MAX, Reading, is_nearly_reached};
 use crate::api::context::services::Services;
@@ -22,6 +22,8 @@ pub(in crate::api) struct AgentReport {
     limits: BTreeMap<(String, &'static str), Usage>,
     /// The number of agents whose token names another CA, by rule.
     outdated: BTreeMap<String, u32>,
+    /// The hosts on which all users can read the token, by rule.
+    public_tokens: BTreeMap<String, BTreeSet<String>>,
 }
 
 #[derive(Default)]
@@ -46,6 +48,10 @@ impl AgentReport {
             totals.connections += 1;
             totals.streams += connection.budgets[Class::Ordinary as usize].open_requests();
             totals.outdated += u32::from(connection.has_outdated_ca(tls.issuer.as_deref()));
+            if let Some(greeting) = connection.greeting.get().filter(|it| it.has_public_token) {
+                let hosts = report.public_tokens.entry(connection.rule.clone()).or_default();
+                hosts.insert(greeting.host.clone());
+            }
         }
 
         for rule in services.host.access().agent_rules() {
@@ -81,6 +87,12 @@ impl AgentReport {
         status.health.extend(outdated.map(|(rule, _)| {
             let detail = format!("agents of @{rule} have a token for a CA that was replaced");
             HealthCode::AgentCaOutdated.note(detail)
+        }));
+
+        status.health.extend(self.public_tokens.iter().take(NOTES_MAX).map(|(rule, hosts)| {
+            let hosts = names(&Vec::from_iter(hosts.iter().cloned()));
+            HealthCode::AgentTokenExposed
+                .note(format!("all users of {hosts} can read the token of @{rule}"))
         }));
 
         // Anybody who reaches the port can present a wrong token, so that is only a notice.

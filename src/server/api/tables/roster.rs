@@ -13,7 +13,7 @@ use quorumd_base::lock;
 
 use super::budget::Budgets;
 use crate::host::AccessRules;
-use crate::sidecar::protocol::{CA_HEADER, PROCESS_HEADER, VERSION_HEADER};
+use crate::sidecar::protocol::{CA_HEADER, PROCESS_HEADER, PUBLIC_TOKEN_HEADER, VERSION_HEADER};
 
 /// A refusal is a problem for so long.
 const REFUSALS_KEPT_FOR: Duration = Duration::from_secs(60);
@@ -64,6 +64,7 @@ pub(crate) struct Handshake {
 pub(crate) struct Greeting {
     pub host: String,
     pub version: Option<String>,
+    pub has_public_token: bool,
     token_ca: Option<String>,
     process: Option<String>,
 }
@@ -91,6 +92,7 @@ impl Greeting {
         Self {
             host: host.to_owned(),
             version: word(VERSION_HEADER),
+            has_public_token: headers.contains_key(PUBLIC_TOKEN_HEADER),
             token_ca: word(CA_HEADER),
             process: word(PROCESS_HEADER),
         }

@@ -12,13 +12,14 @@ use quorumd_engine::replica;
 
 use super::run_options::or_generated;
 use super::{access, daemon_user, volume};
-use crate::config::{self, Bootstrap, Config, Finding, MemberRole, Seed, has_data};
+use crate::config::{self, Bootstrap, Config, Declared, Finding, MemberRole, Seed, has_data};
 use crate::daemon::process::exit::{ExitCode, Failure, print_line, report_result};
 use crate::daemon::process::sockets;
 use crate::enroll::{EnrollOptions, MemberFile, secret_warning};
 use crate::node::{Past, free_bytes};
 use crate::pki::{
-    Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, is_pipe, replace_obstacle,
+    Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, is_pipe, loose_secret,
+    public_secret, replace_obstacle,
 };
 
 /// Prints every error that can be found without starting the node. Root reads the files as `user`,
@@ -104,8 +105,10 @@ fn check_before_first_start(
 ) -> Result<(), Failure> {
     let usage = |error| Failure::new(ExitCode::Usage, error);
     config.token_file().map(sockets::read_token).transpose().map_err(usage)?;
+    volume::refuse_public_secret(config)?;
 
-    let exposure = config.secret_file().and_then(volume::exposure);
+    let public_token = guarded_files(config, path).secret.as_deref().and_then(public_secret);
+    let exposure = public_token.or_else(|| config.secret_file().and_then(loose_secret));
     for warning in warnings.iter().map(Finding::to_string).chain(exposure) {
         print_line(&format!("{warning} (warning)"));
     }
@@ -195,7 +198,8 @@ fn guarded_files(config: &Config, file: &Path) -> GuardedFiles {
     if config.declared.is_some() {
         others.retain(|file| file.parent() != Some(&config.data_dir));
     }
-    GuardedFiles { keys, others }
+    let secret = config.declared.as_ref().map(Declared::file).map(Path::to_owned);
+    GuardedFiles { keys, others, secret }
 }
 
 /// Returns what is wrong with the files of a node, but does not prevent its start.
@@ -203,7 +207,7 @@ pub(crate) fn file_warnings(config: &Config, file: &Path, own: &Credentials) -> 
     let mut warnings = guarded_files(config, file).exposures();
     warnings.extend(own.check_dates(&config.tls.cert).err().map(|it| with_advice(config, &it)));
     if let Some(secret) = config.secret_file() {
-        warnings.extend(volume::exposure(secret));
+        warnings.extend(loose_secret(secret));
         // Only the daemon may read its pipe, and reports the result as a problem.
         if !is_pipe(secret) {
             warnings.extend(secret_warning(secret, own));

@@ -20,17 +20,18 @@ use tokio::task::block_in_place;
 use super::check;
 use super::dev_files::make_directory;
 use super::run_options::Source;
-use crate::config::{Config, Declared, has_data};
+use crate::config::{Config, has_data};
 use crate::daemon::process::exit::{ExitCode, Failure};
 use crate::enroll::AuthorityOptions;
 use crate::node::sleep_at_most;
-use crate::pki::{Authority, LiveTls, PkiError, Validity, drain_pipe, replace_file};
+use crate::pki::{Authority, LiveTls, PkiError, Validity, drain_pipe, public_secret, replace_file};
 
 /// Wait between two comparisons of an empty voter's certificate with the clock.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The caller has locked the data directory.
 pub(crate) fn prepare(config: &Config, source: &Source) -> Result<(), Failure> {
+    refuse_public_secret(config)?;
     let data_dir = &config.data_dir;
     if has_data(data_dir) && !config.tls.cert.exists() {
         let error = anyhow!(
@@ -41,11 +42,8 @@ pub(crate) fn prepare(config: &Config, source: &Source) -> Result<(), Failure> {
         return Err(Failure::new(ExitCode::DataDirectory, error));
     }
 
-    if let Some(
-        Declared::Voter { secret_file: file } | Declared::Learner { token_file: file, .. },
-    ) = &config.declared
-    {
-        drain_pipe(file);
+    if let Some(declared) = &config.declared {
+        drain_pipe(declared.file());
     }
 
     make_directory(&data_dir.join("tls"))?;
@@ -148,17 +146,12 @@ fn make_private(path: &Path) {
     }
 }
 
-/// Returns a warning if others can read a secret. Container engines mount secrets that way, where
-/// there are no others.
-pub(super) fn exposure(secret_file: &Path) -> Option<String> {
-    let is_mounted = ["/run/secrets", "/var/run/secrets", "/run/credentials"]
-        .iter()
-        .any(|place| secret_file.starts_with(place));
-    let mode = secret_file.metadata().ok()?.mode();
-    (mode & 0o044 != 0 && !is_mounted).then(|| {
-        format!(
-            "other users may be able to read the secret: run `chmod 600 {}`",
-            secret_file.display()
-        )
-    })
+/// Fails if a voter without data has a secret that all users can read. With data, a refusal would
+/// add an outage, so the node only reports it.
+pub(super) fn refuse_public_secret(config: &Config) -> Result<(), Failure> {
+    let secret = config.secret_file().filter(|_| !has_data(&config.data_dir));
+    match secret.and_then(public_secret) {
+        Some(advice) => Err(Failure::new(ExitCode::Usage, anyhow!(advice))),
+        None => Ok(()),
+    }
 }

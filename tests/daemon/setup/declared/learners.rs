@@ -4,7 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::{Fleet, command_for, ctl, expect, lose_volume, members, until_doctor_says};
+use super::{Fleet, command_for, ctl, expect, lose_volume, members, save_token, until_doctor_says};
 use crate::setup::join::hosts::until_problem;
 use crate::support::harness::{Node, quorumctl, quorumd, wait_until};
 use crate::support::http::{post, put};
@@ -17,7 +17,7 @@ impl Fleet {
     pub(super) fn run_learner(&self, node: &mut Node, option: &str) {
         let file = self.file(option);
         if !file.exists() {
-            fs::write(&file, ctl(&self.voters[0], &format!("token create {option}"))).unwrap();
+            save_token(&file, &ctl(&self.voters[0], &format!("token create {option}")));
         }
         let mut command = command_for(node);
         command.arg("--token-file").arg(file);

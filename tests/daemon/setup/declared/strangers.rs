@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{Fleet, ctl, lose_volume, until_doctor_says};
+use super::{Fleet, ctl, lose_volume, save_token, until_doctor_says};
 use crate::setup::join::hosts::{problem, until_problem};
 use crate::support::harness::{Node, Process, quorumctl, wait_until};
 use crate::support::http::{ask, post, put};
@@ -52,7 +52,7 @@ fn only_the_new_cluster_at_the_addresses_of_an_older_one_stops_granting() {
     let mut green = blue.twin(3);
     green.run_all();
     let token = ctl(&green.voters[0], "token create");
-    fs::write(green.file("--ttl=1h"), token).unwrap();
+    save_token(&green.file("--ttl=1h"), &token);
     let learner = green.learner("app", "--ttl=1h");
     blue.move_names(&green.list());
 

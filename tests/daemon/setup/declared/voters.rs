@@ -183,7 +183,7 @@ fn options_variables_and_a_file_describe_the_same_node() {
 
     // A container engine may open the volume and the secret, and name the host anew.
     expect(0, Command::new("chmod").args(["-R", "a+rwX"]).arg(&node.data));
-    fs::set_permissions(&secret, Permissions::from_mode(0o444)).unwrap();
+    fs::set_permissions(&secret, Permissions::from_mode(0o440)).unwrap();
     let mut command = quorumd();
     command.arg("run").env("QUORUMD_VOTERS", &list).env("QUORUMD_SECRET_FILE", &secret);
     command.env("QUORUMD_DATA_DIR", &node.data).env("QUORUMD_SOCKET", &node.socket);
