@@ -206,14 +206,16 @@ fn each_kind_of_failure_has_its_exit_status() {
         ("put k v", 409, "lock_held", "no", CONDITION_FAILED),
         ("put k v", 503, "no_leader", "no", UNAVAILABLE),
         ("get k", 504, "timeout", "maybe", UNAVAILABLE),
-        ("put k v", 504, "outcome_unknown", "maybe", OUTCOME_UNKNOWN),
+        ("put k v --lease 0", 504, "outcome_unknown", "maybe", OUTCOME_UNKNOWN),
+        // The read of the key's lease fails, so the write is not sent.
+        ("put k v", 504, "timeout", "maybe", UNAVAILABLE),
         ("put k v", 403, "forbidden", "no", FAILED),
         ("put k v", 400, "invalid_request", "no", FAILED),
     ] {
         let (_, got) = run_line(line, move || Reply::problem(status, code, applied));
         assert_eq!(got, exit, "{line} answered with {code}");
     }
-    assert_eq!(run_line("put k v", || Reply::Drop).1, OUTCOME_UNKNOWN);
+    assert_eq!(run_line("put k v --lease 0", || Reply::Drop).1, OUTCOME_UNKNOWN);
     assert_eq!(run_line("status", || Reply::Drop).1, UNAVAILABLE);
     assert_eq!(run_line("nonsense", || Reply::Drop).1, USAGE);
     assert_eq!(run_line("--help", || Reply::Drop).1, SUCCESS);

@@ -73,6 +73,11 @@ impl Failure {
         Self::from(error).into_read_failure()
     }
 
+    /// Converts the error of a read that precedes a write, which is then not sent.
+    pub fn before_write(error: Error) -> Self {
+        Self { applied: Some(Applied::No), ..Self::of_read(error) }
+    }
+
     /// Returns the failure of a request that only reads: its outcome is never unknown.
     pub fn into_read_failure(mut self) -> Self {
         self.applied = None;

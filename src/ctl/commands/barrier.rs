@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use quorumd_client::messages::BarrierView;
@@ -14,6 +14,7 @@ use quorumd_support::terminal::{escaped, print_note};
 use serde::Serialize;
 
 use super::entries::entry_lines;
+use super::node::until_ready;
 use crate::output::bytes_of;
 use crate::session::{Session, duration};
 
@@ -88,7 +89,8 @@ impl Barrier {
             return Ok(SUCCESS);
         };
 
-        let options = BarrierOptions { ttl: self.ttl, wait: self.wait, info: self.info };
+        let wait = wait_for_sidecar(session, self.wait).await?;
+        let options = BarrierOptions { ttl: self.ttl, wait, info: self.info };
         let mut barrier_wait = session.client.enter_barrier(&name, count, &options).await?;
         loop {
             let barrier_state = barrier_wait.next().await?;
@@ -115,6 +117,20 @@ impl Barrier {
             }
         }
     }
+}
+
+/// Spends a limited wait on a sidecar that is still starting, and returns the rest. A failed entry
+/// is not repeated instead, because the barrier could count it twice.
+async fn wait_for_sidecar(
+    session: &Session,
+    wait: Option<Duration>,
+) -> Result<Option<Duration>, Failure> {
+    let Some(limit) = wait.filter(|limit| !limit.is_zero()) else { return Ok(wait) };
+    let began = Instant::now();
+    until_ready(&session.client, limit).await?;
+    // The API takes whole milliseconds.
+    let waited = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+    Ok(Some(limit.saturating_sub(Duration::from_millis(waited))))
 }
 
 /// Replaces this process with the command (execve(2)). Returns only if that fails.

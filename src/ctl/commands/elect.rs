@@ -20,6 +20,7 @@ use super::history::history_page;
 use super::pause::note_pause;
 use super::takeover::Takeover;
 use super::watch::command::fail_if_removed;
+use super::watch::reader::while_output_is_read;
 use super::work::{Ttl, WorkOptions};
 use crate::output::bytes_of;
 use crate::session::{Session, duration};
@@ -107,7 +108,9 @@ impl Elect {
         }
 
         if self.observe {
-            return observe(session, &name).await.map_err(Failure::into_read_failure);
+            return while_output_is_read(observe(session, &name))
+                .await
+                .map_err(Failure::into_read_failure);
         }
 
         if let Some(token) = self.resign {

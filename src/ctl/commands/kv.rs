@@ -1,5 +1,7 @@
 //! The commands for keys: `put`, `get`, `delete`, `list`, `txn` and `compact`.
 
+mod slips;
+
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, ErrorKind, IsTerminal as _, StdinLock};
@@ -15,6 +17,7 @@ use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, US
 use quorumd_support::os::{decode_text, read_at_most};
 use quorumd_support::terminal::{escaped, print_note};
 
+use self::slips::{refuse_leased_key, refuse_neighbours};
 use crate::hints::hint_at_glob;
 use crate::output::{Output, bytes_of, print_raw, record_page};
 use crate::session::{Session, WriteArgs};
@@ -84,7 +87,8 @@ pub(crate) struct Put {
     /// Value to store; read from standard input if "-", or if omitted and the input is not empty
     #[arg(allow_hyphen_values = true)]
     value: Option<OsString>,
-    /// Attach the key to this lease, so that the key is deleted when the lease ends
+    /// Attach the key to this lease, so that the key is deleted when the lease ends; 0 detaches a
+    /// leased key
     #[arg(long, value_name = "ID")]
     lease: Option<HexId>,
     /// Set the key only if it was last modified at this revision (compare-and-swap)
@@ -154,9 +158,14 @@ impl Put {
             (None, true) => PutCondition::Absent,
             (None, false) => PutCondition::Always,
         };
-        let options = PutOptions { condition, lease: self.lease, write: self.write_args.options() };
-        let client = self.fence.client(session);
-        let response = client.put_with(bytes_of(&self.key), value, &options).await?;
+        let key = bytes_of(&self.key);
+        let mut write = self.write_args.options();
+        if self.lease.is_none() && !self.if_absent {
+            refuse_leased_key(&session.client, &key, &mut write).await?;
+        }
+        let lease = self.lease.filter(|lease| *lease != HexId(0));
+        let options = PutOptions { condition, lease, write };
+        let response = self.fence.client(session).put_with(key, value, &options).await?;
         session.output.print(&response, format!("revision {}", response.revision))?;
         Ok(SUCCESS)
     }
@@ -223,7 +232,8 @@ pub(crate) struct Delete {
     /// Delete all keys that begin with this prefix
     #[arg(long, conflicts_with_all = ["if_lock", "if_election", "if_token"])]
     prefix: Option<OsString>,
-    /// Confirm that an empty prefix deletes every key
+    /// Confirm a prefix that is empty, or that matches a folder and other keys, as "app" does with
+    /// app/limit and apple
     #[arg(long, conflicts_with = "key")]
     all: bool,
     /// Delete the key only if it was last modified at this revision
@@ -237,7 +247,7 @@ pub(crate) struct Delete {
 
 impl Delete {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let write = self.write_args.options();
+        let mut write = self.write_args.options();
         let name = self.key.as_deref().or(self.prefix.as_deref()).map(bytes_of).unwrap_or_default();
         let is_folder = self.key.is_some() && name.ends_with(b"/");
 
@@ -251,9 +261,11 @@ impl Delete {
                 return Err(Failure::new(USAGE, message));
             }
             (None, Some(prefix)) if prefix.is_empty() => session.client.delete_all(&write).await?,
-            (None, prefix) => {
-                let prefix = bytes_of(&prefix.unwrap_or_default());
-                session.client.delete_prefix(prefix, &write).await?
+            (None, _) => {
+                if !self.all {
+                    refuse_neighbours(&session.client, &name, &mut write).await?;
+                }
+                session.client.delete_prefix(&name, &write).await?
             }
         };
 

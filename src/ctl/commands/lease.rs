@@ -16,6 +16,7 @@ use quorumd_support::terminal::escaped;
 use super::access::{no_such_rule, uid_of_rule};
 use super::history::{agent_rule, timed_text};
 use super::takeover::Takeover;
+use super::watch::reader::while_output_is_read;
 use crate::output::table;
 use crate::session::{Session, WriteArgs, duration};
 
@@ -117,7 +118,9 @@ pub(crate) struct Revoke {
 impl LeaseCommand {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         match self {
-            Self::Events { id } => events(session, id).await.map_err(Failure::into_read_failure),
+            Self::Events { id } => {
+                while_output_is_read(events(session, id)).await.map_err(Failure::into_read_failure)
+            }
             Self::Get { id } => {
                 let reply =
                     session.client.lease(id, &ReadOptions::default()).await.map(|it| it.answer);

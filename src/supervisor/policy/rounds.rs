@@ -158,7 +158,8 @@ pub struct Survey {
 struct Wait {
     /// `None` during the pause after the previous round.
     since: Option<BootInstant>,
-    /// True once the daemon has responded. From then on, the wait survives a daemon outage.
+    /// True once the daemon has responded, or a wait with a time limit has missed it. From then on,
+    /// the wait survives a daemon outage.
     has_begun: bool,
     /// True while the service is paused or moved.
     is_suspended: bool,
@@ -326,6 +327,12 @@ impl Rounds {
     }
 
     fn unavailable(&mut self, now: BootInstant, message: String) -> Vec<Step> {
+        // The daemon may still be starting. Without a time limit, a wrong socket would hang a script.
+        let is_limited = self.settings.restart == Restart::Never && self.settings.wait.is_some();
+        if is_limited && !self.wait.has_begun && !self.wait_left(now).is_zero() {
+            self.wait.has_begun = true;
+            return vec![leave(), Step::Say(Notice::Waiting(message)), Step::Sleep(RETRY_PAUSE)];
+        }
         // In the queue, the client has already retried whatever can be retried.
         if self.wait.has_begun && !self.wait.is_queued && !self.wait_left(now).is_zero() {
             return vec![leave(), Step::Sleep(RETRY_PAUSE)];

@@ -19,5 +19,6 @@ pub mod timed_locks;
 pub mod transfer;
 pub mod ui;
 mod undo_prefix;
+mod unix;
 mod values;
 pub mod watch_exec;

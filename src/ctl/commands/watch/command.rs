@@ -14,6 +14,7 @@ use quorumd_supervisor::exit::Failure;
 use quorumd_support::terminal::{escaped, print_note};
 
 use super::exec::{ExecOptions, watch_and_run};
+use super::reader::while_output_is_read;
 use crate::hints::{hint_at_glob, hint_at_prefix};
 use crate::output::{Output, bytes_of};
 use crate::session::Session;
@@ -83,15 +84,19 @@ impl Watch {
             return watch_and_run(session, target, options, self.exec_options).await;
         }
 
-        let mut watch = session.client.watch(target, options);
-        loop {
-            match watch.step().await? {
-                WatchStep::Interrupted(error) => {
-                    let error = fail_if_removed(session, error).await?;
-                    print_note(&format!("interrupted, reconnecting: {error}"));
-                }
-                WatchStep::Message(message) => show(session.output, &message)?,
+        while_output_is_read(follow(session, target, options)).await
+    }
+}
+
+async fn follow(session: &Session, target: Target, options: WatchOptions) -> Result<u8, Failure> {
+    let mut watch = session.client.watch(target, options);
+    loop {
+        match watch.step().await? {
+            WatchStep::Interrupted(error) => {
+                let error = fail_if_removed(session, error).await?;
+                print_note(&format!("interrupted, reconnecting: {error}"));
             }
+            WatchStep::Message(message) => show(session.output, &message)?,
         }
     }
 }

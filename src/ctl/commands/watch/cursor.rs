@@ -9,7 +9,7 @@ use std::io::{self};
 use std::path::{Path, PathBuf};
 
 use quorumd_supervisor::exit::{FAILED, Failure, USAGE};
-use quorumd_support::os::{FileLock, replace_file};
+use quorumd_support::os::{FileLock, read_small_file, replace_file};
 use quorumd_support::terminal::for_terminal;
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,15 @@ impl CursorFile {
             Failure::new(FAILED, format!("{what} {}: {error}", path.display()))
         };
 
-        let lock = File::create(sibling_path(path, ".lock"))
+        // A pipe would block the start, and the first update would replace it or a device.
+        if path.metadata().is_ok_and(|it| !it.is_file()) {
+            return Err(fails("cannot use the state file", &"not a regular file"));
+        }
+
+        let lock = File::options()
+            .append(true)
+            .create(true)
+            .open(sibling_path(path, ".lock"))
             .map_err(|error| fails("cannot lock the state file", &error))?;
         let lock = FileLock::try_new(lock).map_err(|error| match error {
             fs::TryLockError::WouldBlock => fails("another watch uses", &"stop it first"),
@@ -47,7 +55,7 @@ impl CursorFile {
         })?;
         let file = Self { path: path.to_owned(), watch: watch.to_owned(), _lock: lock };
 
-        let text = match fs::read(path) {
+        let text = match read_small_file(path) {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((file, None)),
             Err(error) => return Err(fails("cannot read the state file", &error)),
@@ -105,5 +113,17 @@ mod tests {
         fs::write(&path, "{").unwrap();
         let bad = CursorFile::open(&path, "prefix a/").err().unwrap();
         assert!(bad.message.contains("remove it"), "{}", bad.message);
+    }
+
+    #[test]
+    fn a_huge_file_or_a_pipe_is_refused_unread() {
+        let directory = tempfile::tempdir().unwrap();
+        let (huge, pipe) = (directory.path().join("huge"), directory.path().join("pipe"));
+        File::create(&huge).unwrap().set_len(1 << 30).unwrap();
+        rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
+        for (path, words) in [(huge, "longer than"), (pipe, "not a regular file")] {
+            let refusal = CursorFile::open(&path, "prefix a/").err().unwrap();
+            assert!(refusal.message.contains(words), "{}", refusal.message);
+        }
     }
 }

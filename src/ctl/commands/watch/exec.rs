@@ -195,7 +195,7 @@ impl<'a> Handler<'a> {
             let (file, found) = CursorFile::open(path, &name(&target))?;
             cursor = Some(file);
             if let Some(found) = found {
-                options.from = Some(found.revision + 1);
+                options.from = Some(found.revision.saturating_add(1));
                 options.epoch = Some(found.epoch);
                 options.initial = true;
                 recorded = Some((found.revision, Instant::now()));

@@ -7,3 +7,4 @@ pub(crate) mod command;
 mod cursor;
 mod event;
 mod exec;
+pub(super) mod reader;
