@@ -21,6 +21,7 @@ mod json_key;
 mod json_tree;
 mod members_only;
 mod output;
+mod output_file;
 mod session;
 mod yaml;
 

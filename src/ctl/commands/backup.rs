@@ -2,6 +2,8 @@
 //!
 //! `wire/backup.rs` defines the format. `client/backup.rs` sends the requests.
 
+mod exclusions;
+mod lineage;
 mod nightly;
 mod progress;
 mod prune;
@@ -19,18 +21,21 @@ use clap::{Args, Subcommand};
 use quorumd_client::{NodeState, ReadOptions, RestoreAnswer, StatusAnswer};
 use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};
 use quorumd_supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
-use quorumd_support::os::{ReplacedFile, make_stdout_private, time_text};
+use quorumd_supervisor::signals::{Signals, ends_waiting, status_of};
+use quorumd_support::os::{make_stdout_private, time_text};
 use quorumd_support::terminal::escaped;
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
 
+use self::exclusions::Exclusions;
 use self::progress::Progress;
 use self::prune::{Surplus, check_replacement, prune};
 use super::bootstrap;
 use super::node::size;
 use crate::confirm::ask_to_continue;
 use crate::output::table;
+use crate::output_file::{self, OutputFile};
 use crate::session::Session;
 
 /// Number of bytes that are read from a file at once.
@@ -92,7 +97,7 @@ pub(crate) struct Save {
     /// File to write; "-" for standard output; with --keep, a directory
     file: PathBuf,
     /// Write a new file with a timestamp in its name, and delete all but the newest N backups in
-    /// the directory. The newest backup of a cluster that was replaced always stays
+    /// the directory. The newest backup with writes that the cluster has lost always stays
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
     /// Save this node's local copy, which may be stale; works without a leader
@@ -121,60 +126,82 @@ impl BackupCommand {
 
 impl Save {
     async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let to_stdout = self.keep.is_none() && self.file.as_os_str() == "-";
-        if to_stdout {
-            make_stdout_private()?;
+        if self.keep.is_none() && self.file.as_os_str() == "-" {
+            return self.print(session).await.map(|()| SUCCESS);
         }
 
-        let options = if self.local { ReadOptions::local() } else { ReadOptions::default() };
-        let progress = Progress::start("the daemon is collecting the keys");
-        let mut backup = session.client.backup(&options).await?;
+        // A signal drops the temporary file, which no later run would remove.
+        let mut signals = Signals::listen()?;
+        let mut save = std::pin::pin!(self.save(session));
+        loop {
+            tokio::select! {
+                saved = &mut save => return saved.map(|()| SUCCESS),
+                signal = signals.next() => if ends_waiting(signal) {
+                    return Ok(status_of(signal));
+                }
+            }
+        }
+    }
 
+    async fn print(&self, session: &Session) -> Result<(), Failure> {
+        if io::stdout().is_terminal() {
+            let why = "a terminal would damage the backup: redirect standard output to a file, and \
+                       run `ssh`, `kubectl exec` or `docker exec` without -t";
+            return Err(Failure::new(USAGE, why));
+        }
+        make_stdout_private()?;
+        self.download(session, |bytes| Ok(io::stdout().write_all(bytes)?)).await?;
+        Ok(io::stdout().flush()?)
+    }
+
+    async fn save(&self, session: &Session) -> Result<(), Failure> {
         let dated_name = retention::name_at(&now());
-        let path = match self.keep {
+        let path = &match self.keep {
             Some(_) => self.file.join(&dated_name),
             None => self.file.clone(),
         };
-        let mut file = match to_stdout {
-            true => None,
-            false => Some(ReplacedFile::create(&path, 0o600).map_err(|e| failed(&path, &e))?),
-        };
+        output_file::check_name(path)?;
+        let mut file = OutputFile::create(path).map_err(|error| failed(path, &error))?;
+        let write = |bytes: &[u8]| file.write_all(bytes).map_err(|error| failed(path, &error));
+        let summary = self.download(session, write).await?;
 
-        let mut scan = Scan::default();
-        while let Some(bytes) = backup.next().await? {
-            scan.add(&bytes)?;
-            progress.set(scan.progress("saving"));
-            match &mut file {
-                Some(file) => file.write_all(&bytes).map_err(|error| failed(&path, &error))?,
-                None => io::stdout().lock().write_all(&bytes)?,
-            }
-        }
-        let header = scan.header.clone();
-        let summary = scan.finish().map_err(|_| {
-            Failure::new(FAILED, "the daemon stopped before the backup was complete: try again")
-        })?;
-
-        let saved = format!("{} at revision {}", key_count(summary.keys), summary.revision);
-        let Some(file) = file else {
-            io::stdout().lock().flush()?;
-            return Ok(SUCCESS);
-        };
-
-        progress.set("writing the file to disk");
+        let progress = Progress::start("writing the file to disk");
         let mut replaced = "";
-        if let Some(header) = header.filter(|_| path.is_file()) {
-            check_replacement(&session.client, &path, header).await?;
+        if path.is_file() {
+            check_replacement(&session.client, path, &summary.header).await?;
             replaced = " (replaces the earlier file)";
         }
-        file.commit().map_err(|error| failed(&path, &error))?;
+        file.commit().map_err(|error| failed(path, &error))?;
         drop(progress);
+        let saved = format!("{} at revision {}", key_count(summary.keys), summary.revision);
         session.output.print(&summary, format!("{}: {saved}{replaced}", path.display()))?;
 
         // Old backups are deleted last, so that a failed backup costs none of them.
         if let Some(keep) = self.keep {
             prune(&session.client, &self.file, &dated_name, keep).await?;
         }
-        Ok(SUCCESS)
+        Ok(())
+    }
+
+    /// Requests a backup, checks it, and passes its bytes to `write`.
+    async fn download(
+        &self,
+        session: &Session,
+        mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
+    ) -> Result<Summary, Failure> {
+        let options = if self.local { ReadOptions::local() } else { ReadOptions::default() };
+        let progress = Progress::start("the daemon is collecting the keys");
+        let mut backup = session.client.backup(&options).await?;
+
+        let mut scan = Scan::default();
+        while let Some(bytes) = backup.next().await? {
+            scan.add(&bytes)?;
+            progress.set(scan.progress("saving"));
+            write(&bytes)?;
+        }
+        scan.finish().map_err(|_| {
+            Failure::new(FAILED, "the daemon stopped before the backup was complete: try again")
+        })
     }
 }
 
@@ -213,16 +240,27 @@ impl Restore {
             let _progress = Progress::start("waiting for all voters to be up and empty");
             bootstrap::prepare_restore(&session.client, self.timeout).await?;
         }
-        let response = upload(session, source, &self.file).await?;
+        let (response, uploaded) = upload(session, source, &self.file).await?;
+        let exclusions = Exclusions::after_restore(&session.client, &uploaded).await;
         let text = format!(
-            "restored {}, revision {}, epoch {}",
+            "restored {}, revision {}, epoch {}{}",
             key_count(response.keys),
             response.revision,
-            response.epoch
+            response.epoch,
+            exclusions.lines()
         );
-        session.output.print(&response, text)?;
+        session.output.print(&Restored { response, exclusions }, text)?;
         Ok(SUCCESS)
     }
+}
+
+/// The result of a restore.
+#[derive(Serialize)]
+struct Restored {
+    #[serde(flatten)]
+    response: RestoreAnswer,
+    #[serde(flatten)]
+    exclusions: Exclusions,
 }
 
 fn key_count(keys: u64) -> String {
@@ -254,11 +292,12 @@ fn confirm(existing: Option<&StatusAnswer>, summary: &Summary) -> Result<(), Fai
     ask_to_continue()
 }
 
+/// Restores a backup. Returns the response, and the backup's pauses and drains.
 async fn upload(
     session: &Session,
     mut source: Source,
     file: &Path,
-) -> Result<RestoreAnswer, Failure> {
+) -> Result<(RestoreAnswer, Exclusions), Failure> {
     let (sender, chunks) = mpsc::channel(2);
     let progress = &Progress::start("restoring");
     let send = async move {
@@ -277,14 +316,14 @@ async fn upload(
 
     let restored = session.client.restore(chunks);
     tokio::pin!(restored, send);
-    let response = tokio::select! {
-        response = &mut restored => response,
-        sent = &mut send => match sent {
-            Ok(_) => restored.await,
-            Err(failure) => return Err(failure),
-        },
-    };
-    Ok(response?)
+    tokio::select! {
+        // The daemon succeeds only after the upload has ended, so this is an error in practice.
+        response = &mut restored => Ok((response?, Exclusions::default())),
+        sent = &mut send => {
+            let exclusions = sent?.exclusions;
+            Ok((restored.await?, exclusions))
+        }
+    }
 }
 
 /// Reads and checks a whole backup.
@@ -339,6 +378,10 @@ struct Summary {
     keys: u64,
     bytes: u64,
     prefixes: Vec<PrefixSize>,
+    #[serde(flatten)]
+    exclusions: Exclusions,
+    #[serde(skip)]
+    header: BackupHeader,
 }
 
 /// The keys that begin with the same part up to the first slash.
@@ -357,13 +400,14 @@ impl Summary {
         };
         let rows: Vec<_> = [heads].into_iter().chain(self.prefixes.iter().map(row)).collect();
         format!(
-            "cluster: {}\nrevision: {}, epoch {}\ntime: {}\nkeys: {}, {} bytes\n{}",
+            "cluster: {}\nrevision: {}, epoch {}\ntime: {}\nkeys: {}, {} bytes{}\n{}",
             escaped(self.cluster.as_bytes()),
             self.revision,
             self.epoch,
             self.time,
             self.keys,
             self.bytes,
+            self.exclusions.lines(),
             table(&rows)
         )
     }
@@ -380,6 +424,7 @@ struct Scan {
     bytes: u64,
     /// Number and size of the keys with each prefix.
     prefixes: BTreeMap<String, (u64, u64)>,
+    exclusions: Exclusions,
 }
 
 impl Scan {
@@ -396,6 +441,7 @@ impl Scan {
         while let Some(block) = self.reader.next_block().map_err(invalid_backup)? {
             match block {
                 BackupBlock::End { .. } => self.trailer_bytes = Some(0),
+                BackupBlock::Exclusion(exclusion) => self.exclusions.add(&exclusion),
                 BackupBlock::Header(header) => self.header = Some(header),
                 BackupBlock::Records { records } => {
                     for record in &records {
@@ -434,7 +480,7 @@ impl Scan {
         let header = self.header.take().ok_or_else(|| invalid_backup(BackupError::Truncated))?;
         let prefixes = std::mem::take(&mut self.prefixes).into_iter();
         Ok(Summary {
-            cluster: header.cluster_name,
+            cluster: header.cluster_name.clone(),
             revision: header.revision.get(),
             epoch: header.epoch.get(),
             time: time_text(Duration::from_millis(header.wall.0)),
@@ -443,6 +489,8 @@ impl Scan {
             prefixes: prefixes
                 .map(|(prefix, (keys, bytes))| PrefixSize { prefix, keys, bytes })
                 .collect(),
+            exclusions: self.exclusions,
+            header,
         })
     }
 }

@@ -1,7 +1,7 @@
 //! The format of backups: a text that names the format, and blocks with the keys.
 //!
 //! ```text
-//! | "quorumd backup format " | version | header | records | records | ... | end |
+//! | "quorumd backup format " | version | header | exclusion | ... | records | ... | end |
 //! ```
 //!
 //! Each block is a frame (`frame.rs`). The header contains the number of keys, and the end has a
@@ -9,7 +9,7 @@
 //! another backup. `state/backup.rs` restores the keys.
 
 use bytes::{Buf, Bytes, BytesMut};
-use quorumd_base::{ClusterId, Epoch, Revision, WallMillis, limits};
+use quorumd_base::{ClusterId, Epoch, PAUSE_PREFIX, Revision, WallMillis, limits};
 
 use super::WireError;
 use super::codec::{Value, message, one_of};
@@ -18,9 +18,10 @@ use super::values::Fixed;
 use crate::state::BackupRecord;
 
 const MAGIC: &[u8; 22] = b"quorumd backup format ";
-/// The version of a backup whose header has the id of its cluster. With a version of its own, an
-/// older program asks for an upgrade, instead of calling the file damaged.
-const VERSION: u32 = 2;
+/// The version of a backup that has its history and exclusions. With a version of its own, an older
+/// program asks for an upgrade, instead of calling the file damaged.
+const VERSION: u32 = 3;
+const VERSION_WITHOUT_HISTORY: u32 = 2;
 const VERSION_WITHOUT_ID: u32 = 1;
 
 /// A backup that `etcdctl snapshot save` has written is filled with zeros up to a multiple of the
@@ -46,6 +47,8 @@ pub enum BackupBlock {
         /// The checksum of the heads of all other blocks. Each head has the checksum of its block.
         checksum: u32,
     },
+    /// A pause or a drain. These come before the keys.
+    Exclusion(BackupExclusion),
     /// The description of the backup. It comes first.
     Header(BackupHeader),
     /// The next keys, in key order.
@@ -70,12 +73,51 @@ pub struct BackupHeader {
     pub wall: WallMillis,
     /// The number of keys.
     pub keys: u64,
+    /// The last revisions that have led to this backup, the oldest first, from format 10 on. An
+    /// earlier backup at any other revision may have writes that a rollback or a restore has undone.
+    pub history: Vec<BackupRevisions>,
 }
 
 impl BackupHeader {
+    /// Maximum length of [`history`](Self::history), with which a header ends within 512 bytes.
+    pub const HISTORY_MAX: usize = 14;
+
     fn version(&self) -> u32 {
-        if self.cluster_id.is_some() { VERSION } else { VERSION_WITHOUT_ID }
+        match self.cluster_id {
+            None => VERSION_WITHOUT_ID,
+            Some(_) if self.history.is_empty() => VERSION_WITHOUT_HISTORY,
+            Some(_) => VERSION,
+        }
     }
+}
+
+/// Revisions that a cluster has gone through without a gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BackupRevisions {
+    /// The first of them.
+    pub first: Revision,
+    /// The last of them.
+    pub last: Revision,
+}
+
+/// What operators had kept from running. These are no records, so that no file can set any other
+/// reserved key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupExclusion {
+    /// A host that runs no services and jobs.
+    Drain {
+        /// The name of the host.
+        host: String,
+        /// When it was drained.
+        since: WallMillis,
+    },
+    /// A service, job or election that runs on no host.
+    Pause {
+        /// Its name.
+        name: Bytes,
+        /// Since when it is paused, and why.
+        note: Bytes,
+    },
 }
 
 one_of! {
@@ -83,6 +125,14 @@ one_of! {
         1 Header(0),
         2 Records { 1 records: 1..=limits::BACKUP_BLOCK_KEYS_MAX },
         3 End { 1 checksum: Fixed::<32> },
+        4 Exclusion(0),
+    }
+    BackupExclusion {
+        1 Pause {
+            1 name: 0..=limits::KEY_BYTES_MAX - PAUSE_PREFIX.len(),
+            2 note: 0..=limits::STORED_VALUE_BYTES_MAX,
+        },
+        2 Drain { 1 host: 0..=limits::STORED_VALUE_BYTES_MAX, 2 since },
     }
 }
 
@@ -94,7 +144,9 @@ message! {
         4 wall,
         5 keys,
         6 cluster_id,
+        7 history: 0..=BackupHeader::HISTORY_MAX,
     }
+    BackupRevisions { 1 first, 2 last }
 }
 
 /// The reason why a file cannot be restored.
@@ -134,6 +186,11 @@ impl BackupWriter {
         let mut buffer = BytesMut::from(&MAGIC[..]);
         buffer.extend_from_slice(&header.version().to_le_bytes());
         self.append(&BackupBlock::Header(header), buffer)
+    }
+
+    /// Returns a pause or a drain as a block. The header must have a history.
+    pub fn exclusion(&mut self, exclusion: BackupExclusion) -> Bytes {
+        self.append(&BackupBlock::Exclusion(exclusion), BytesMut::new())
     }
 
     /// Returns the next keys as a block. The keys of all blocks must be in key order, and not
@@ -178,6 +235,8 @@ enum Position {
     Start,
     /// A header of this version.
     Header(u32),
+    /// Any exclusions, and then this many keys.
+    Exclusions(u64),
     /// This many keys, and then the end.
     Records(u64),
     /// The end was read.
@@ -220,7 +279,9 @@ impl BackupReader {
             Position::Complete => Err(WireError::Malformed("bytes after the end").into()),
             Position::Start if self.database_left > 0 => Err(BackupError::Truncated),
             Position::Start => Err(BackupError::Foreign),
-            Position::Header(_) | Position::Records(_) => Err(BackupError::Truncated),
+            Position::Header(_) | Position::Exclusions(_) | Position::Records(_) => {
+                Err(BackupError::Truncated)
+            }
         }
     }
 
@@ -270,11 +331,16 @@ impl BackupReader {
                 if version != header.version() {
                     return Err(WireError::Malformed("the header has another version").into());
                 }
-                Position::Records(header.keys)
+                match version {
+                    VERSION => Position::Exclusions(header.keys),
+                    _ => Position::Records(header.keys),
+                }
             }
-            (Position::Records(left), BackupBlock::Records { records })
-                if records.len() as u64 <= left =>
-            {
+            (Position::Exclusions(_), BackupBlock::Exclusion(_)) => self.position,
+            (
+                Position::Exclusions(left) | Position::Records(left),
+                BackupBlock::Records { records },
+            ) if records.len() as u64 <= left => {
                 for record in records {
                     if record.key <= self.last_key {
                         return Err(WireError::Malformed("the keys are not in order").into());
@@ -283,7 +349,7 @@ impl BackupReader {
                 }
                 Position::Records(left - records.len() as u64)
             }
-            (Position::Records(0), BackupBlock::End { checksum }) => {
+            (Position::Exclusions(0) | Position::Records(0), BackupBlock::End { checksum }) => {
                 if *checksum != self.heads.clone().finalize() {
                     return Err(WireError::Checksum.into());
                 }

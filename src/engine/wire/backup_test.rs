@@ -5,7 +5,10 @@ use quorumd_base::{ClusterId, Epoch, Revision, WallMillis};
 use quorumd_testkit::fuzz::{mutate, run_cases};
 
 use super::frame::write_frame;
-use super::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter, WireError};
+use super::{
+    BackupBlock, BackupError, BackupExclusion, BackupHeader, BackupReader, BackupRevisions,
+    BackupWriter, WireError,
+};
 use crate::state::BackupRecord;
 
 pub(super) fn record(key: &str, value: &str) -> BackupRecord {
@@ -20,6 +23,7 @@ pub(super) fn header(keys: u64) -> BackupHeader {
         epoch: Epoch(2),
         wall: WallMillis(1_700_000_000_000),
         keys,
+        history: Vec::new(),
     }
 }
 
@@ -39,6 +43,21 @@ pub(super) fn identified() -> Vec<u8> {
     let mut writer = BackupWriter::default();
     let header = BackupHeader { cluster_id: Some(ClusterId(7)), ..header(0) };
     [writer.header(header), writer.end()].concat()
+}
+
+/// Returns a backup with a history, a pause, a drain and a key.
+pub(super) fn with_history() -> Vec<Bytes> {
+    let revisions =
+        |(first, last)| BackupRevisions { first: Revision(first), last: Revision(last) };
+    let history = [(1, 9), (200, 300)].map(revisions).to_vec();
+    let mut writer = BackupWriter::default();
+    vec![
+        writer.header(BackupHeader { cluster_id: Some(ClusterId(7)), history, ..header(1) }),
+        writer.exclusion(BackupExclusion::Pause { name: "web".into(), note: "since".into() }),
+        writer.exclusion(BackupExclusion::Drain { host: "n2".into(), since: WallMillis(5) }),
+        writer.records(vec![record("a", "1")]),
+        writer.end(),
+    ]
 }
 
 /// Reads a whole backup, of which `step` bytes arrive at a time.
@@ -74,6 +93,21 @@ fn only_a_backup_with_an_id_has_version_2() {
         let error = WireError::Malformed("the header has another version");
         assert_eq!(read(&bytes, 7), Err(BackupError::Damaged(error)));
     }
+}
+
+#[test]
+fn exclusions_come_before_the_keys_of_version_3_and_none_may_be_missing() {
+    let blocks = with_history();
+    assert_eq!(blocks[0][22], 3);
+    assert_eq!(read(&blocks.concat(), 7).map(|read| read.len()), Ok(5));
+    for places in [&[0, 1, 3, 4][..], &[0, 1, 3, 2, 4], &[0, 1, 2, 4], &[0, 1, 2]] {
+        let bytes: Vec<u8> = places.iter().flat_map(|&place| blocks[place].to_vec()).collect();
+        assert!(read(&bytes, 100).is_err(), "{places:?}");
+    }
+
+    let mut old = BackupWriter::default();
+    let pause = BackupExclusion::Pause { name: "web".into(), note: Bytes::new() };
+    assert!(read(&[old.header(header(0)), old.exclusion(pause), old.end()].concat(), 100).is_err());
 }
 
 #[test]
@@ -136,8 +170,8 @@ fn foreign_and_newer_files_are_refused() {
         assert_eq!(read(foreign, 5), Err(BackupError::Foreign), "{foreign:?}");
     }
     let mut newer = whole.clone();
-    newer[22] = 3;
-    assert_eq!(read(&newer, 100), Err(BackupError::UnknownVersion(3)));
+    newer[22] = 4;
+    assert_eq!(read(&newer, 100), Err(BackupError::UnknownVersion(4)));
 
     // Another backup with the same keys has another header.
     let mut other = BackupWriter::default();

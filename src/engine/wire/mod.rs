@@ -65,7 +65,8 @@ pub(crate) mod samples_test;
 mod vectors_test;
 
 pub use backup::{
-    BOLT_MAGIC, BOLT_PAGE_BYTES, BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter,
+    BOLT_MAGIC, BOLT_PAGE_BYTES, BackupBlock, BackupError, BackupExclusion, BackupHeader,
+    BackupReader, BackupRevisions, BackupWriter,
 };
 pub use command::{decode_command, decode_stamp, decode_stamped, encode_command, stamp_command};
 pub use concern::{Concern, ConcernKind};

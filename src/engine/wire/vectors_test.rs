@@ -9,7 +9,7 @@ use quorumd_base::{
     Epoch, Index, LeaseId, NodeId, Revision, Rng, Span, Term, Token, WallMillis, limits,
 };
 
-use super::backup_test::{blocks as backup_blocks, identified as identified_backup};
+use super::backup_test::{blocks as backup_blocks, identified as identified_backup, with_history};
 use super::samples_test as samples;
 use super::{
     BackupBlock, BackupReader, BackupWriter, FrameDecoder, Genesis, KeepaliveAnswer,
@@ -133,6 +133,7 @@ fn generated() -> String {
     rises(&mut line);
     takeovers(&mut line);
     restarts(&mut line);
+    line("backup-v3", &with_history().concat());
     lines
 }
 
@@ -670,13 +671,14 @@ fn committed_vectors_are_decoded() {
                 let mut buffer = BytesMut::from(&first[..]);
                 encode_frame(&FrameDecoder::new().next(&mut buffer).unwrap().unwrap()).into()
             }
-            "backup-v1" | "backup-v2" => {
+            "backup-v1" | "backup-v2" | "backup-v3" => {
                 let (mut reader, mut writer) = (BackupReader::default(), BackupWriter::default());
                 let mut again = Vec::new();
                 reader.add(&first);
                 while let Some(block) = reader.next_block().unwrap() {
                     again.extend_from_slice(&match block {
                         BackupBlock::Header(header) => writer.header(header),
+                        BackupBlock::Exclusion(exclusion) => writer.exclusion(exclusion),
                         BackupBlock::Records { records } => writer.records(records),
                         BackupBlock::End { .. } => std::mem::take(&mut writer).end(),
                     });

@@ -29,7 +29,7 @@ pub use private_output::make_stdout_private;
 pub use process::{ProcessStat, kernel_boot_id};
 pub use random::{random_bytes, random_u64};
 pub use readable::watch_readable;
-pub use replace_file::{ReplacedFile, replace_file};
+pub use replace_file::replace_file;
 pub use script::script_fault;
 pub use text::{is_invisible, without_byte_order_mark};
 pub use time::{millis_since_1970, since_1970};

@@ -74,8 +74,15 @@ fn large_backup(keys: u64) -> Vec<u8> {
 fn backup_at(revision: Revision, keys: u64) -> Vec<u8> {
     let mut writer = BackupWriter::default();
     let (cluster_name, epoch) = ("other".to_owned(), Epoch(1));
-    let header =
-        BackupHeader { cluster_name, cluster_id: None, revision, epoch, wall: WallMillis(0), keys };
+    let header = BackupHeader {
+        cluster_name,
+        cluster_id: None,
+        revision,
+        epoch,
+        wall: WallMillis(0),
+        keys,
+        history: Vec::new(),
+    };
     let mut file = writer.header(header).to_vec();
     let record = |number| BackupRecord {
         key: format!("large/{number:07}").into(),

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
+use std::process::Command;
 
 use quorumd::engine::wire::FORMAT;
 use tempfile::TempDir;
@@ -12,9 +13,13 @@ use crate::support::clock;
 use crate::support::harness::{
     Cluster, Node, Options, expect_ctl, has, quorumctl, quorumd, test_directory, wait_until,
 };
+use crate::support::http::ask;
 
 /// The last format whose backups do not name their cluster.
 const FORMAT_WITHOUT_IDS: u32 = 8;
+/// The last format whose backups do not list their revisions.
+const FORMAT_WITHOUT_HISTORY: u32 = 9;
+const UNDONE: &str = "may have writes that a restore or a rollback has undone";
 
 #[derive(Clone, Copy, Debug)]
 enum Job {
@@ -115,8 +120,7 @@ fn single(format: u32) -> Cluster {
 fn restart_in(format: u32, node: &mut Node) {
     node.stop();
     node.format = format;
-    node.run();
-    node.until_ready();
+    restart_after_stop(node);
     wait_until("the format is in use", || node.status().filter(|it| it["format"] == format));
 }
 
@@ -139,9 +143,12 @@ fn the_newest_backup_of_a_replaced_cluster_stays_until_it_is_deleted() {
     nights.restore(2, empty);
     assert_eq!(empty.get("/v1/kv/db/password").text(), "secret");
     nights.pass(2, empty);
-    nights.assert_left(&[2, 6, 7]);
+    nights.assert_left(&[2, 5, 6, 7]);
 
-    nights.files(2).iter().for_each(|file| fs::remove_file(file).unwrap());
+    [2, 5]
+        .iter()
+        .flat_map(|night| nights.files(*night))
+        .for_each(|it| fs::remove_file(it).unwrap());
     assert_eq!(nights.save(empty), ["", ""]);
     nights.assert_left(&[7, 8]);
 }
@@ -162,15 +169,81 @@ fn a_fixed_name_is_replaced_only_by_a_backup_of_the_same_cluster() {
 }
 
 #[test]
-fn restarts_and_restores_leave_no_backup_behind() {
+fn restarts_leave_no_backup_behind_and_a_restore_only_the_last_one() {
     let (mut cluster, mut nights) = (single(FORMAT), Nights::new());
     let node = &mut cluster.nodes[0];
-    nights.save(node);
-    restart_in(FORMAT, node);
-    nights.save(node);
-    nights.restore(1, node);
-    assert_eq!(nights.pass(2, node), ["", ""]);
-    nights.assert_left(&[3, 4]);
+    for _ in 0..3 {
+        assert_eq!(nights.save(node), ["", ""]);
+        restart_in(FORMAT, node);
+        node.put(&format!("after/{}", nights.count), "v").expect(201);
+    }
+    nights.assert_left(&[2, 3]);
+
+    nights.restore(2, node);
+    assert_both_say(&nights.pass(2, node), &format!("keeping {}: it {UNDONE}", name(3)));
+    nights.assert_left(&[3, 4, 5]);
+}
+
+/// Copies the volume, writes a key, runs `save`, and goes back to the copy.
+fn lose_a_write(node: &mut Node, save: impl FnOnce(&Node)) {
+    let snapshot = node.home.join("snapshot");
+    node.stop();
+    assert!(Command::new("cp").arg("-a").args([&node.data, &snapshot]).status().unwrap().success());
+    restart_after_stop(node);
+    node.put("lost", "v").expect(201);
+    save(node);
+
+    node.stop();
+    fs::remove_dir_all(&node.data).unwrap();
+    fs::rename(snapshot, &node.data).unwrap();
+    restart_after_stop(node);
+}
+
+fn restart_after_stop(node: &mut Node) {
+    node.run();
+    node.until_ready();
+}
+
+#[test]
+fn the_last_backup_before_a_rollback_stays_even_after_a_restore() {
+    for format in [FORMAT_WITHOUT_HISTORY, FORMAT] {
+        let (mut cluster, mut nights) = (single(format), Nights::new());
+        let node = &mut cluster.nodes[0];
+        lose_a_write(node, |node| drop(nights.pass(2, node)));
+
+        assert_both_say(&nights.pass(3, node), &format!("keeping {}: it {UNDONE}", name(2)));
+        nights.assert_left(&[2, 4, 5]);
+
+        nights.restore(4, node);
+        nights.pass(3, node);
+        nights.assert_left(&[2, 5, 7, 8]);
+    }
+}
+
+#[test]
+fn a_fixed_name_is_replaced_after_a_restart_but_not_after_a_rollback_or_a_restore() {
+    for format in [FORMAT_WITHOUT_HISTORY, FORMAT] {
+        let (mut cluster, directory) = (single(format), test_directory());
+        let (node, file) = (&mut cluster.nodes[0], directory.path().join("today.backup"));
+        let save = format!("backup save {}", file.display());
+        let expect_refusal = |node: &Node| {
+            let good = fs::read(&file).unwrap();
+            assert!(expect_ctl(&node.socket, 4, &save).contains(UNDONE));
+            assert_eq!(fs::read(&file).unwrap(), good);
+            assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
+        };
+
+        expect_ctl(&node.socket, 0, &save);
+        lose_a_write(node, |node| drop(expect_ctl(&node.socket, 0, &save)));
+        expect_refusal(node);
+
+        fs::remove_file(&file).unwrap();
+        let earlier = node.get("/v1/backup").expect(200).body;
+        node.put("undone", "v").expect(201);
+        expect_ctl(&node.socket, 0, &save);
+        ask(&node.socket, "PUT /v1/backup", &[], &earlier).expect(200);
+        expect_refusal(node);
+    }
 }
 
 /// The recovered member may lack writes that the backup has.

@@ -8,13 +8,13 @@ use std::io::{self, BufRead, Read, Write};
 use std::path::Path;
 
 use clap::Args;
-use quorumd_base::Epoch;
 use quorumd_client::Client;
 use quorumd_engine::wire::BackupHeader;
 use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, USAGE};
 use quorumd_support::terminal::print_note;
 
-use super::retention::{self, Files, HEAD_BYTES, Head, Plan, is_backup_name};
+use super::lineage::Current;
+use super::retention::{self, Files, HEAD_BYTES, Head, Loss, Plan, is_backup_name};
 use super::{failed, inspect};
 
 /// Maximum length in bytes of one file's entry in the input of `backup surplus`.
@@ -47,23 +47,23 @@ pub(super) async fn prune(
     Ok(())
 }
 
-/// Refuses to let the backup `new` replace one at `path` that may be the last of another cluster.
+/// Refuses to let the backup `new` replace one at `path` that may have the last copy of some writes.
 pub(super) async fn check_replacement(
     client: &Client,
     path: &Path,
-    new: BackupHeader,
+    new: &BackupHeader,
 ) -> Result<(), Failure> {
-    let Ok(old @ Head::Backup(_)) = read_head(path) else { return Ok(()) };
-    let files = Files::from([("old".to_owned(), old), ("new".to_owned(), Head::Backup(new))]);
-    if retention::has_several_clusters(&files, &jumped_epochs(client, &files).await) {
-        let why = format!(
-            "{} may be the last backup of another cluster, so it stays: move or delete it, or \
-             choose another name",
-            path.display()
-        );
-        return Err(Failure::new(CONDITION_FAILED, why));
-    }
-    Ok(())
+    let Head::Backup(old) = read_head(path).map_err(|error| failed(path, &error))? else {
+        return Ok(());
+    };
+    let reason = match retention::loss(&old, new, &Current::read(client).await) {
+        None => return Ok(()),
+        Some(Loss::OtherCluster | Loss::UnknownCluster) => "be the last backup of another cluster",
+        Some(Loss::Undone) => "have writes that a restore or a rollback has undone",
+    };
+    let advice = "move or delete it, or choose another name";
+    let why = format!("{} may {reason}, so it stays: {advice}", path.display());
+    Err(Failure::new(CONDITION_FAILED, why))
 }
 
 fn read_directory(directory: &Path) -> io::Result<Files> {
@@ -143,12 +143,15 @@ async fn plan<'a>(
         let why = format!("the last backup, {saved}, is missing, so no other is deleted");
         return Err(Failure::new(FAILED, why));
     }
-    let jumped = jumped_epochs(client, files).await;
-    let plan = retention::plan(files, saved, keep as usize, &jumped);
+    let plan = retention::plan(files, saved, keep as usize, &Current::read(client).await);
 
-    for (name, header) in &plan.pinned {
-        let reason = if header.cluster_id.is_some() { "it is" } else { "it may be" };
-        print_note(&format!("keeping {name}: {reason} the newest backup of another cluster"));
+    for (name, loss) in &plan.pinned {
+        let reason = match loss {
+            Loss::OtherCluster => "is the newest backup of another cluster",
+            Loss::UnknownCluster => "may be the newest backup of another cluster",
+            Loss::Undone => "may have writes that a restore or a rollback has undone",
+        };
+        print_note(&format!("keeping {name}: it {reason}"));
     }
     if let [first, others @ ..] = &plan.unknown[..] {
         let others = match others.len() {
@@ -158,14 +161,4 @@ async fn plan<'a>(
         print_note(&format!("keeping {first}{others}: not readable as a backup"));
     }
     Ok(plan)
-}
-
-/// Returns the epochs that the cluster has had since its last restore, if the `files` need
-/// them. Without a response, more files stay.
-async fn jumped_epochs(client: &Client, files: &Files) -> Vec<Epoch> {
-    if !files.values().any(|head| matches!(head, Head::Backup(it) if it.cluster_id.is_none())) {
-        return Vec::new();
-    }
-    let Ok(response) = client.jumps().await else { return Vec::new() };
-    response.jumps.iter().map(|jump| jump.epoch).chain([response.epoch]).map(Epoch).collect()
 }

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::{any, proptest};
 use quorumd_base::{ClusterId, Epoch, Revision, WallMillis, limits};
-use quorumd_engine::wire::{BackupHeader, BackupWriter};
+use quorumd_client::messages::{Jump, Rise};
+use quorumd_engine::wire::{BackupHeader, BackupRevisions, BackupWriter};
 
+use super::lineage::Current;
 use super::prune::read_listing;
-use super::retention::{Files, HEAD_BYTES, Head, plan};
+use super::retention::{Files, HEAD_BYTES, Head, Loss, loss, plan};
 
 fn header(id: Option<u64>, epoch: u64, revision: u64) -> BackupHeader {
     BackupHeader {
@@ -17,7 +19,42 @@ fn header(id: Option<u64>, epoch: u64, revision: u64) -> BackupHeader {
         epoch: Epoch(epoch),
         wall: WallMillis(0),
         keys: 0,
+        history: Vec::from_iter(id.map(|_| revisions((0, revision)))),
     }
+}
+
+fn revisions((first, last): (u64, u64)) -> BackupRevisions {
+    BackupRevisions { first: Revision(first), last: Revision(last) }
+}
+
+/// Returns the header of a backup at the end of this history.
+fn after(epoch: u64, history: &[(u64, u64)]) -> BackupHeader {
+    let header = header(Some(1), epoch, history.last().unwrap().1);
+    BackupHeader { history: history.iter().copied().map(revisions).collect(), ..header }
+}
+
+/// Returns a cluster that has jumped from each of these epochs to the next, and has lost nothing.
+fn jumped_through(epochs: &[Epoch]) -> Current {
+    let mut current = Current { revision: u64::MAX, ..Current::default() };
+    let Some((last, earlier)) = epochs.split_last() else { return Current::default() };
+    current.gaps.epoch = last.get();
+    for epoch in earlier {
+        let mut jump = Jump::default();
+        (jump.epoch, jump.from) = (epoch.get(), u64::MAX);
+        current.gaps.jumps.push(jump);
+    }
+    current
+}
+
+/// Returns a cluster in epoch 10 that has had these rises.
+fn risen(rises: impl IntoIterator<Item = (u64, u64)>) -> Current {
+    let mut current = jumped_through(&[Epoch(10)]);
+    for (from, to) in rises {
+        let mut rise = Rise::default();
+        (rise.from, rise.to) = (from, to);
+        current.gaps.rises.push(rise);
+    }
+    current
 }
 
 fn backup(id: u64, epoch: u64, revision: u64) -> Head {
@@ -35,7 +72,8 @@ fn files(heads: &[Head]) -> Files {
 
 fn prune(files: &mut Files, saved: &str, keep: usize, jumped: &[Epoch]) {
     let before = files.clone();
-    for name in plan(&before, saved, keep, jumped).surplus.into_values().flatten() {
+    for name in plan(&before, saved, keep, &jumped_through(jumped)).surplus.into_values().flatten()
+    {
         files.remove(name).unwrap();
     }
 }
@@ -51,9 +89,9 @@ fn left(heads: &[Head], keep: usize, jumped: &[Epoch]) -> String {
 #[test]
 fn earlier_backups_of_a_replaced_cluster_depend_on_its_newest() {
     let files = files(&[backup(1, 10, 5), backup(1, 10, 6), backup(2, 20, 1), backup(2, 20, 1)]);
-    let plan = plan(&files, "d", 1, &[]);
+    let plan = plan(&files, "d", 1, &Current::default());
     assert_eq!(plan.surplus, [("b", vec!["a"]), ("d", vec!["c"])].into());
-    assert_eq!(plan.pinned, [("b", &header(Some(1), 10, 6))]);
+    assert_eq!(plan.pinned, [("b", Loss::OtherCluster)]);
 }
 
 #[test]
@@ -61,6 +99,70 @@ fn a_later_date_does_not_displace_a_later_revision() {
     let heads = [backup(1, 10, 4), backup(1, 10, 9), backup(1, 10, 5), backup(2, 20, 1)];
     assert_eq!(left(&heads, 1, &[]), "bcd");
     assert_eq!(left(&heads[..3], 1, &[]), "bc");
+}
+
+#[test]
+fn the_newest_backup_of_each_lost_history_stays_even_after_a_restore() {
+    let heads = [
+        after(10, &[(1, 5)]),
+        after(10, &[(1, 8)]),
+        after(10, &[(1, 9)]),
+        // A rollback to revision 6, a restart, and a restore.
+        after(10, &[(1, 6), (100, 101)]),
+        after(10, &[(1, 6), (100, 102), (200, 200)]),
+        after(11, &[(300, 300)]),
+        after(11, &[(300, 301), (400, 400)]),
+    ];
+    assert_eq!(left(&heads.map(Head::Backup), 1, &[]), "ceg");
+}
+
+#[test]
+fn a_history_reaches_back_through_the_backups_in_between() {
+    let heads = [&[(1, 5)][..], &[(1, 6), (100, 101)], &[(100, 101), (200, 200)]];
+    assert_eq!(left(&heads.map(|history| Head::Backup(after(10, history))), 1, &[]), "c");
+}
+
+#[test]
+fn the_cluster_knows_more_restarts_than_a_header_until_it_forgets_them() {
+    let (old, new) = (after(10, &[(1, 5)]), after(10, &[(900_000, 900_000)]));
+    let restarts = |first: u64, count| risen((first..first + count).map(|it| (it * 9, it * 9 + 9)));
+    assert_eq!(loss(&old, &new, &restarts(1, 999)), None);
+    assert_eq!(loss(&old, &new, &restarts(0, 999)), Some(Loss::Undone));
+    assert_eq!(loss(&old, &new, &restarts(1, 1_000)), Some(Loss::Undone));
+    assert_eq!(loss(&old, &new, &Current::default()), Some(Loss::Undone));
+}
+
+#[test]
+fn a_later_backup_is_replaced_only_if_the_cluster_has_its_writes() {
+    let (old, new) = (after(10, &[(1, 9)]), after(10, &[(1, 5)]));
+    assert_eq!(loss(&old, &new, &Current { revision: 9, ..risen([]) }), None);
+    assert_eq!(loss(&old, &new, &Current { revision: 8, ..risen([]) }), Some(Loss::Undone));
+}
+
+#[test]
+fn a_jump_with_lost_writes_vouches_for_no_earlier_backup() {
+    let (old, new) = (after(10, &[(1, 5)]), after(11, &[(100, 100)]));
+    let mut current = jumped_through(&[Epoch(10), Epoch(11)]);
+    (current.gaps.jumps[0].from, current.gaps.jumps[0].to) = (7, 100);
+    assert_eq!(loss(&old, &new, &current), None);
+    current.gaps.jumps[0].lost_writes = true;
+    assert_eq!(loss(&old, &new, &current), Some(Loss::Undone));
+}
+
+#[test]
+fn in_format_9_only_the_cluster_can_tell_a_restart_from_a_rollback() {
+    // One second after the revisions began, which a rise would take beyond 1,000,000.
+    let wall = WallMillis(1_767_225_601_000);
+    let [old, later, restarted] = [5, 9, 2_000_000].map(|revision| BackupHeader {
+        wall,
+        history: Vec::new(),
+        ..header(Some(1), 10, revision)
+    });
+
+    assert_eq!(loss(&old, &later, &Current::default()), None);
+    assert_eq!(loss(&old, &restarted, &Current::default()), Some(Loss::Undone));
+    assert_eq!(loss(&old, &restarted, &risen([(5, 2_000_000)])), None);
+    assert_eq!(loss(&old, &restarted, &risen([(4, 2_000_000)])), Some(Loss::Undone));
 }
 
 #[test]
@@ -72,7 +174,9 @@ fn backups_without_an_id_follow_their_epoch() {
     assert_eq!(left(&unrelated, 1, &[]), "bcd");
     assert_eq!(left(&unrelated[..3], 1, &[]), "bc");
     assert_eq!(left(&unrelated, 1, &[Epoch(20), Epoch(30)]), "bd");
-    assert_eq!(left(&unrelated[..3], 1, &[Epoch(10), Epoch(20)]), "c");
+
+    let jumped = [without_id(10, 5), without_id(10, 6), without_id(20, 99)];
+    assert_eq!(left(&jumped, 1, &[Epoch(10), Epoch(20)]), "c");
 }
 
 #[test]
@@ -110,6 +214,7 @@ fn the_longest_header_fits_into_a_head() {
         cluster_name: "x".repeat(limits::NODE_NAME_BYTES_MAX),
         wall: WallMillis(u64::MAX),
         keys: u64::MAX,
+        history: vec![revisions((u64::MAX, u64::MAX)); BackupHeader::HISTORY_MAX],
         ..header(Some(u64::MAX), u64::MAX, u64::MAX)
     };
     let bytes = BackupWriter::default().header(longest.clone());
@@ -136,7 +241,7 @@ fn a_listing_that_was_cut_short_makes_no_file_look_empty() {
 }
 
 proptest! {
-    /// Each night, one of four clusters serves, and may have been restored or have jumped.
+    /// Each night, one of four clusters serves, and may have jumped.
     #[test]
     fn exactly_the_last_backups_and_the_newest_of_each_cluster_stay(
         nights in proptest::collection::vec((1..5_u64, any::<bool>()), 1..40),

@@ -11,9 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
-use quorumd_support::os::{
-    make_stdout_private, read_small_file, replace_file, rfc3339, since_1970,
-};
+use quorumd_support::os::{make_stdout_private, read_small_file, rfc3339, since_1970};
 use quorumd_support::secrets::{has_secret, without_secret};
 use quorumd_support::terminal::escaped;
 use serde_json::{Map, Value, json};
@@ -21,8 +19,8 @@ use serde_json::{Map, Value, json};
 use super::archive::archive;
 use super::doctor::{ConfigArgs, collect, output_of, page};
 use super::findings::findings;
-use crate::VERSION;
 use crate::session::Session;
+use crate::{VERSION, output_file};
 
 /// Prints the recent messages of the daemon. It writes those of the level `info` with the priority
 /// `notice`, and those of the level `debug` with a lower one.
@@ -92,6 +90,8 @@ impl DebugArchive {
 
         if to_stdout {
             make_stdout_private()?;
+        } else {
+            output_file::check_name(&self.file)?;
         }
 
         let facts = collect(&session.client, &self.config).await?;
@@ -123,7 +123,7 @@ impl DebugArchive {
             return Ok(SUCCESS);
         }
 
-        replace_file(&self.file, 0o600, bytes)
+        output_file::write(&self.file, bytes)
             .map_err(|error| anyhow::anyhow!("cannot write {}: {error}", self.file.display()))?;
 
         let file = self.file.display().to_string();

@@ -1,18 +1,18 @@
 //! Reads and writes a directory that has one file for each key.
 
 use std::ffi::OsStr;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use quorumd_base::limits;
-use quorumd_support::os::random_u64;
 
 use super::keys::{Prefix, Values};
-use super::paths::{self, TEMPORARY, is_ignored};
+use super::paths::{self, is_ignored};
 use super::source::Source;
+use crate::output_file::OutputFile;
 
 pub(super) fn read(root: &Path, prefix: &Prefix) -> Result<Source, String> {
     let mut source = Source::new(prefix);
@@ -58,19 +58,12 @@ pub(super) fn write(root: &Path, values: &Values) -> Result<(), String> {
     Ok(())
 }
 
-/// `replace_file` does not fit here: its temporary name `NAME.new` can be another key.
 fn replace(path: &Path, value: &[u8]) -> io::Result<()> {
     let folder = path.parent().expect("the path is below a directory");
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    let temporary = folder.join(format!("{TEMPORARY}{:016x}", random_u64()));
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    // Without the sync, a power cut can replace an earlier export with an empty file.
-    let sync = |file: &File| if path.exists() { file.sync_all() } else { Ok(()) };
-    let written = file.write_all(value).and_then(|()| sync(&file));
-    written.and_then(|()| fs::rename(&temporary, path)).inspect_err(|_| {
-        // The first error is the one to report.
-        let _ = fs::remove_file(&temporary);
-    })
+    let mut file = OutputFile::create(path)?;
+    file.write_all(value)?;
+    file.commit_one_of_many()
 }
 
 /// Reads one byte more than a value may have, so that a longer file is noticed.

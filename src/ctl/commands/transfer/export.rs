@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorumd_supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
-use quorumd_support::os::{make_stdout_private, replace_file};
+use quorumd_support::os::make_stdout_private;
 use quorumd_support::terminal::print_note;
 use serde_json::json;
 
@@ -14,6 +14,7 @@ use super::document::{self, Syntax};
 use super::keys::{Prefix, Skip, Values, shown};
 use super::{directory, report};
 use crate::output::{Output, print_raw};
+use crate::output_file;
 use crate::session::Session;
 
 #[derive(Args, Debug)]
@@ -57,7 +58,7 @@ impl Export {
                 })?;
             }
             Destination::File(syntax) => {
-                replace_file(path, 0o600, document::write(&values, syntax).map_err(refused)?)
+                output_file::write(path, document::write(&values, syntax).map_err(refused)?)
                     .map_err(|error| refused(format!("{}: {error}", path.display())))?;
             }
             Destination::Stdout(syntax) => {
@@ -77,13 +78,14 @@ fn destination(path: &Path, output: Output) -> Result<Destination, Failure> {
         b"-" if output == Output::Yaml => Ok(Destination::Stdout(Syntax::Yaml)),
         b"-" => Ok(Destination::Stdout(Syntax::Json)),
         name if name.ends_with(b"/") || path.is_dir() => Ok(Destination::Directory),
-        name => Syntax::of_path(path).map(Destination::File).ok_or_else(|| {
-            let advice = "end it with .json or .yaml, or with / for a directory";
-            Failure::new(
-                USAGE,
-                format!("cannot tell the format from the name {}: {advice}", shown(name)),
-            )
-        }),
+        name => {
+            output_file::check_name(path)?;
+            Syntax::of_path(path).map(Destination::File).ok_or_else(|| {
+                let advice = "end it with .json or .yaml, or with / for a directory";
+                let why = format!("cannot tell the format from the name {}: {advice}", shown(name));
+                Failure::new(USAGE, why)
+            })
+        }
     }
 }
 

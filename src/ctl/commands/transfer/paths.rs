@@ -1,9 +1,10 @@
 //! Decides which names of keys can be paths of files.
 
 use super::keys::{Values, shown};
+use crate::output_file::TEMPORARY;
 
-/// The start of the name of a file that an export is still writing.
-pub(super) const TEMPORARY: &str = ".quorumctl-export-";
+/// The start of the name of a file that an interrupted export of version 0.8.0 has left.
+const FORMER_TEMPORARY: &str = ".quorumctl-export-";
 /// `NAME_MAX` of Linux.
 const FILE_NAME_BYTES_MAX: usize = 255;
 /// `PATH_MAX` of Linux, less room for a temporary name.
@@ -17,7 +18,7 @@ const VERSION_CONTROL: &str = ".git .gitattributes .github .gitignore .gitkeep .
 pub(super) fn is_ignored(file_name: &[u8]) -> bool {
     // Some file systems ignore case, and a key must not become a hook in `.GIT` there.
     let name = file_name.to_ascii_lowercase();
-    name.starts_with(TEMPORARY.as_bytes())
+    [TEMPORARY, FORMER_TEMPORARY].iter().any(|start| name.starts_with(start.as_bytes()))
         || VERSION_CONTROL.split(' ').any(|known| name == known.as_bytes())
 }
 

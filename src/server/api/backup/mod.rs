@@ -5,6 +5,8 @@
 //! the keys. So the whole backup has been read and checked before that.
 
 mod activity;
+mod exclusions;
+mod history;
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -20,7 +22,9 @@ use quorumd_engine::state::{
     BackupRecord, EpochStart, IdempotencyKey, Operation, Outcome, RangeContent, RangeQuery, Record,
     Refusal, Selection,
 };
-use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader, BackupWriter};
+use quorumd_engine::wire::{
+    BackupBlock, BackupError, BackupExclusion, BackupHeader, BackupReader, BackupWriter,
+};
 use quorumd_support::os::{millis_since_1970, random_u64};
 
 use crate::api::context::Context;
@@ -39,6 +43,16 @@ use crate::sidecar::http::stream::Body;
 /// Number of records in one list while a backup is collected. A single list of a million records
 /// would be moved again and again while it grows, and the replica would wait for that.
 const PAGE_KEYS: usize = 16 * limits::LIST_STEP_KEYS;
+/// Maximum size in bytes of the pauses and drains that a restore keeps until it has checked the file.
+const EXCLUSIONS_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The content of a backup.
+pub(super) struct Collected {
+    pub(super) header: BackupHeader,
+    exclusions: Vec<BackupExclusion>,
+    /// All records, including those with a lease.
+    pub(super) pages: Vec<Vec<Record>>,
+}
 
 /// `GET /v1/backup`
 ///
@@ -53,13 +67,13 @@ pub(super) async fn save(context: &Arc<Context>, request: ApiRequest) -> ApiResu
     let slot = context.stream_slot(request.caller.uid)?;
     let account = request.account();
     let room = reserve(context, &account).await?;
-    let (header, pages, store_version) = collect(context).await?;
+    let (collected, store_version) = collect(context).await?;
 
     let context = context.clone();
     let body = Body::stream(|sender| async move {
         let _reserved = (slot, room);
         let send_all = async {
-            for block in blocks(header, pages) {
+            for block in blocks(collected) {
                 sender.send(block).await;
             }
         };
@@ -83,10 +97,8 @@ pub(super) async fn reserve(context: &Context, account: &Account) -> Result<Room
     account.backup(keys).await
 }
 
-/// Returns all records at one revision, and the header for those that belong in a backup.
-pub(super) async fn collect(
-    context: &Context,
-) -> Result<(BackupHeader, Vec<Vec<Record>>, StoreVersion), ApiError> {
+/// Reads all records at one revision.
+pub(super) async fn collect(context: &Context) -> Result<(Collected, StoreVersion), ApiError> {
     // An empty backup would push a good one out of its directory.
     restore_wait::check(&context.node).await?;
 
@@ -108,20 +120,36 @@ pub(super) async fn collect(
 
         if !page.more {
             store_version.revision = page.revision;
-            let is_identified =
-                Feature::IdentifiedBackups.is_in(context.node.view().machine.format());
-            let status = context.node.status();
-            let header = BackupHeader {
-                cluster_name: status.cluster_name.clone(),
-                cluster_id: is_identified.then_some(status.replica.cluster),
-                revision: store_version.revision,
-                epoch: store_version.epoch,
-                wall: WallMillis(millis_since_1970(SystemTime::now())),
-                keys: pages.iter().flatten().filter(|record| is_saved(record)).count() as u64,
-            };
-            return Ok((header, pages, store_version));
+            return Ok((describe(context, pages, store_version)?, store_version));
         }
     }
+}
+
+/// Adds the header and the exclusions, as far as the cluster's format has them.
+fn describe(
+    context: &Context,
+    pages: Vec<Vec<Record>>,
+    StoreVersion { revision, epoch, .. }: StoreVersion,
+) -> Result<Collected, ApiError> {
+    let keys = pages.iter().flatten().filter(|record| is_saved(record)).count() as u64;
+    let status = context.node.status();
+    let machine = &context.node.view().machine;
+    let (history, exclusions) = match Feature::BackupHistories.is_in(machine.format()) {
+        true => (history::up_to(machine, revision), exclusions::at(machine, revision)?),
+        false => Default::default(),
+    };
+
+    let is_identified = Feature::IdentifiedBackups.is_in(machine.format());
+    let header = BackupHeader {
+        cluster_name: status.cluster_name.clone(),
+        cluster_id: is_identified.then_some(status.replica.cluster),
+        revision,
+        epoch,
+        wall: WallMillis(millis_since_1970(SystemTime::now())),
+        keys,
+        history,
+    };
+    Ok(Collected { header, exclusions, pages })
 }
 
 fn is_saved(record: &Record) -> bool {
@@ -130,15 +158,18 @@ fn is_saved(record: &Record) -> bool {
 
 /// Returns the blocks of a backup. Each is encoded when it is needed.
 pub(super) fn blocks(
-    header: BackupHeader,
-    pages: Vec<Vec<Record>>,
+    Collected { header, exclusions, pages }: Collected,
 ) -> impl Iterator<Item = Bytes> + Send {
     let mut writer = Some(BackupWriter::default());
     let mut header = Some(header);
+    let mut exclusions = exclusions.into_iter();
     let mut records = pages.into_iter().flatten().filter(is_saved).peekable();
     std::iter::from_fn(move || {
         if let Some(header) = header.take() {
             return writer.as_mut().map(|writer| writer.header(header));
+        }
+        if let Some(exclusion) = exclusions.next() {
+            return writer.as_mut().map(|writer| writer.exclusion(exclusion));
         }
         match records.peek() {
             Some(_) => writer.as_mut().map(|writer| writer.records(next_block(&mut records))),
@@ -182,6 +213,8 @@ pub(super) async fn restore(context: &Arc<Context>, request: ApiRequest) -> ApiR
         body: request.body,
         reader: Default::default(),
         received: 0,
+        exclusions: Vec::new(),
+        exclusion_bytes: 0,
     };
     // A task of its own gives up the restore in the log, even if the caller disconnects.
     let restored = tokio::spawn(upload.restore(idempotency, timeout)).await;
@@ -201,6 +234,9 @@ struct Upload {
     reader: BackupReader,
     /// The number of bytes so far.
     received: u64,
+    /// The backup's pauses and drains, if the cluster starts from it.
+    exclusions: Vec<BackupExclusion>,
+    exclusion_bytes: usize,
 }
 
 impl Upload {
@@ -224,7 +260,8 @@ impl Upload {
         }
         match self.context.accepted_outcome(outcome)? {
             Outcome::Done { revision } => {
-                end_split_block(&self.context.node, timeout).await;
+                let stays_drained = |host: &str| exclusions::drains(&self.exclusions, host);
+                end_split_block(&self.context.node, stays_drained, timeout).await;
                 Ok((keys, revision))
             }
             _ => Err(RequestError::OutcomeUnknown.into()),
@@ -265,15 +302,51 @@ impl Upload {
 
     async fn add_keys(&mut self, id: u64, timeout: Span) -> Result<(), ApiError> {
         let mut newer_jobs = Vec::new();
-        while let BackupBlock::Records { mut records } = self.next().await? {
-            newer_jobs.extend(self.prepare_activity_records(&mut records));
-            self.submit(Operation::RestoreKeys { id, records }, timeout).await?;
+        loop {
+            match self.next().await? {
+                BackupBlock::Exclusion(exclusion) => self.keep(exclusion)?,
+                BackupBlock::Records { mut records } => {
+                    newer_jobs.extend(self.prepare_activity_records(&mut records));
+                    self.submit(Operation::RestoreKeys { id, records }, timeout).await?;
+                }
+                BackupBlock::End { .. } | BackupBlock::Header(_) => break,
+            }
         }
         // These runs have happened, so their records are right even if the restore fails after all.
         for put in newer_jobs {
             self.submit(put, timeout).await?;
         }
+        self.add_exclusions(timeout).await
+    }
+
+    /// Keeps a pause or a drain for a cluster that waits for this backup. The operators of a running
+    /// cluster know better than a backup what may run.
+    fn keep(&mut self, exclusion: BackupExclusion) -> Result<(), ApiError> {
+        if !self.context.node.view().machine.awaits_restore() {
+            return Ok(());
+        }
+        self.exclusion_bytes += size_of::<BackupExclusion>()
+            + match &exclusion {
+                BackupExclusion::Drain { host, .. } => host.len(),
+                BackupExclusion::Pause { name, note } => name.len() + note.len(),
+            };
+        if self.exclusion_bytes > EXCLUSIONS_BYTES_MAX {
+            let why = format!("the backup's pauses and drains exceed {EXCLUSIONS_BYTES_MAX} bytes");
+            return Err(ApiError::invalid(why));
+        }
+        self.exclusions.push(exclusion);
         Ok(())
+    }
+
+    async fn add_exclusions(&self, timeout: Span) -> Result<(), ApiError> {
+        for put in exclusions::add_pauses(&self.exclusions) {
+            self.submit(put, timeout).await?;
+        }
+        loop {
+            let put = exclusions::add_drains(&self.exclusions, &self.context.node.view().machine)?;
+            let Some(put) = put else { return Ok(()) };
+            self.submit(put, timeout).await?;
+        }
     }
 
     /// Returns the writes for the jobs of which the block knows a later run than the cluster.
@@ -294,7 +367,7 @@ impl Upload {
             error => error.into(),
         })?;
         match outcome {
-            // A job has just run in this cluster, so its record is now newer than the backup's.
+            // A job has just run in this cluster, or an operator has paused or drained something.
             Outcome::Refused(Refusal::PreconditionFailed { .. }) => Ok(()),
             outcome => self.context.accepted_outcome(outcome).map(drop),
         }

@@ -28,14 +28,14 @@ pub(super) async fn snapshot(
     let _slot = call.context.stream_slot(call.client.caller.uid)?;
     let _room = reserve(&call.context, &call.account).await?;
 
-    let (header, pages, store_version) = collect(&call.context).await?;
+    let (collected, store_version) = collect(&call.context).await?;
     let header_of_answer = call.header(store_version.revision);
     let node = call.context.node.clone();
     // Sorting a million keys would hold up other requests.
     let laid_out = tokio::task::spawn_blocking(move || {
-        let records = pages.concat();
+        let records = collected.pages.concat();
         let leases = leases_of(&node, &records);
-        bolt::database(records, leases, header.revision).chain(blocks(header, pages))
+        bolt::database(records, leases, collected.header.revision).chain(blocks(collected))
     });
     let blocks = laid_out.await.map_err(|_| STOPPED)?;
 

@@ -81,7 +81,7 @@ pub(super) fn two_histories(node: &Node, name: &str, others: usize) -> String {
          nothing; the other side is {other_side}. If copies of the volumes have run, as in a \
          restore drill, stop the member that they have reached, then the copies, and {COPY_GUIDE}. \
          If instead volumes were rolled back to snapshots, first save the keys of {name} with \
-         `quorumctl list --local -o json` there. Then either drop its writes: empty the data \
+         `quorumctl backup save --local FILE` there. Then either drop its writes: empty the data \
          directory of {name} and replace that member; or keep them: stop all daemons and run \
          `quorumd recover --force-new-cluster` on {name}; {GUIDE}"
     )

@@ -155,14 +155,21 @@ async fn block(node: &Node, seen: Stored<Drained>, reason: String) -> bool {
 ///
 /// In a declared cluster, this writes the record even if there is no block. A member that has not
 /// applied the restore may be about to block, and the new revision makes its write fail.
-pub(crate) async fn end_split_block(node: &Node, timeout: Span) {
+///
+/// A host that `stays_drained` is drained for another reason than the block.
+pub(crate) async fn end_split_block(
+    node: &Node,
+    stays_drained: impl Fn(&str) -> bool,
+    timeout: Span,
+) {
     loop {
         let Stored { mut record, revision } = drained(node);
-        match record.split.take() {
-            Some(reason) => record.hosts.retain(|host, _| !reason.ends_with(&undrain(host))),
-            None if node.first_epoch().is_some() => {}
-            None => return,
+        if record.split.is_none() && node.first_epoch().is_none() {
+            return;
         }
+        let hosts = record.hosts.clone();
+        remove_split_block(&mut record);
+        record.hosts.extend(hosts.into_iter().filter(|(host, _)| stays_drained(host)));
 
         let change = Change::default().only_if(DRAINED_KEY, revision).put(DRAINED_KEY, &record);
         match change.submit_within(node, timeout).await {
@@ -171,6 +178,13 @@ pub(crate) async fn end_split_block(node: &Node, timeout: Span) {
             // The status of a blocked cluster still names the command that ends the block.
             Err(error) => return log::warn!(%error, "the restored cluster may be blocked"),
         }
+    }
+}
+
+/// Takes the block out of a record, with the drain that belongs to it.
+pub(crate) fn remove_split_block(record: &mut Drained) {
+    if let Some(reason) = record.split.take() {
+        record.hosts.retain(|host, _| !reason.ends_with(&undrain(host)));
     }
 }
 

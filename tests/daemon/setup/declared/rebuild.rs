@@ -136,6 +136,72 @@ fn one_voter_makes_all_members_wait_for_the_backup_across_restarts() {
     }
 }
 
+#[test]
+fn a_rebuilt_cluster_obeys_the_pauses_and_drains_of_its_backup_and_a_running_one_keeps_its_own() {
+    let mut fleet = Fleet::start(1);
+    let file = fleet.file("backup").display().to_string();
+    let restore = format!("backup restore --yes {file}");
+    for line in ["pause both --allow-unknown --reason old", "pause web --allow-unknown", "drain q1"]
+    {
+        ctl(&fleet.voters[0], line);
+    }
+    ctl(&fleet.voters[0], &format!("backup save {file}"));
+    let shown = ctl(&fleet.voters[0], &format!("backup inspect {file}"));
+    assert!(shown.contains("\npaused: both\npaused: web\ndrained: q1\n"), "{shown}");
+
+    lose_volume(&mut fleet.voters[0]);
+    fleet.run_to(0, "restore");
+    let node = &fleet.voters[0];
+    expect_wait(node);
+    let whole = fs::read(&file).unwrap();
+    self::restore(node, &whole[..whole.len() - 1]).expect(400);
+    node.get("/v1/kv/_paused/web").expect(404);
+
+    ctl(node, "pause both --allow-unknown --reason new");
+    ctl(node, "pause early --allow-unknown");
+    let said = ctl(node, &restore);
+    assert!(said.ends_with("\npaused: both\npaused: early\npaused: web\ndrained: q1\n"), "{said}");
+    assert!(node.get("/v1/kv/_paused/both").text().ends_with(": new"));
+    ctl(node, "undrain q1");
+    ask(&node.socket, "POST /v1/lead/web?for=1s&id=a", &[], b"").expect(409);
+
+    ctl(node, "resume web");
+    let said = ctl(node, &restore);
+    assert!(said.contains("\npaused: both\npaused: early\nquorumctl: "), "{said}");
+    assert!(said.contains("\"web\" is paused in the backup, but not"), "{said}");
+    assert!(said.contains("q1 is drained in the backup, but not"), "{said}");
+}
+
+/// Stores the record with which a second cluster blocks itself, and a drain of another host.
+fn block(node: &Node) {
+    let record = r#"{"hosts": {"q1": 1, "other": 2}, "split": "run `quorumctl undrain q1`"}"#;
+    node.put("_drained/hosts", record).expect(201);
+}
+
+#[test]
+fn a_backup_has_no_block_and_the_end_of_a_block_lifts_no_drain_of_the_backup() {
+    let mut fleet = Fleet::start(1);
+    let [blocked, drained] = ["blocked", "drained"].map(|it| fleet.file(it).display().to_string());
+    block(&fleet.voters[0]);
+    ctl(&fleet.voters[0], &format!("backup save --local {blocked}"));
+
+    lose_volume(&mut fleet.voters[0]);
+    fleet.run_to(0, "restore");
+    expect_wait(&fleet.voters[0]);
+    ctl(&fleet.voters[0], &format!("backup restore --yes {blocked}"));
+    assert_eq!(fleet.voters[0].get("/v1/kv/_drained/hosts").text(), r#"{"hosts":{"other":2}}"#);
+    ctl(&fleet.voters[0], "drain q1");
+    ctl(&fleet.voters[0], &format!("backup save {drained}"));
+
+    lose_volume(&mut fleet.voters[0]);
+    fleet.run_to(0, "restore");
+    expect_wait(&fleet.voters[0]);
+    block(&fleet.voters[0]);
+    ctl(&fleet.voters[0], &format!("backup restore --yes {drained}"));
+    let record = fleet.voters[0].get("/v1/kv/_drained/hosts").text();
+    assert_eq!(record, r#"{"hosts":{"other":2,"q1":1}}"#);
+}
+
 fn ask_etcd(port: &Port, line: &str, body: &str) -> Answer {
     let mut stream = TcpStream::connect(port.address).unwrap();
     let head = format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", body.len());
