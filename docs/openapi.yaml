@@ -1912,7 +1912,8 @@ paths:
       summary: Make a backup
       description: |
         All keys at one revision, except keys that are attached to a lease and those of the
-        daemon. If the end is missing, the daemon has stopped meanwhile.
+        daemon. From format 10 on, it has the pauses and drains too. If the end is missing, the
+        daemon has stopped meanwhile.
       x-access: administrator
       parameters:
         - {$ref: "#/components/parameters/consistency"}
@@ -1934,6 +1935,7 @@ paths:
       summary: Restore a backup
       description: |
         Replaces all keys that a backup can contain, in one step on all members. A new epoch begins.
+        Only a cluster that waits for its backup also gets the backup's pauses and drains.
       x-access: administrator
       parameters:
         - {$ref: "#/components/parameters/timeout"}
