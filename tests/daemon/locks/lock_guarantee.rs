@@ -213,6 +213,13 @@ fn a_leader_whose_fsync_hangs_is_not_ready_even_if_it_has_no_successor() {
     cluster.nodes[leader].put("k", "v").expect(504);
     let hangs = || cluster.nodes[leader].get("/readyz").text().contains("does not respond");
     wait_until("it says why it is not ready", || hangs().then_some(()));
+
+    // No election can succeed now, and the disk is the reason.
+    cluster.nodes[1 - leader].kill();
+    let node = &cluster.nodes[leader];
+    wait_until("it steps down", || node.status()?["leader"].is_null().then_some(()));
+    let reason = node.get("/readyz").expect(503).text();
+    assert!(reason.contains("does not respond"), "{reason}");
 }
 
 /// The other host may not even have applied the grant yet.

@@ -65,7 +65,8 @@ pub(super) fn check_ready(status: &NodeStatus) -> Result<(), ApiError> {
     if let Some(removal) = status.replica.removed {
         return Err(removal.into());
     }
-    if status.replica.leader.is_none() {
+    // A disk that hangs can be the reason why no election succeeds.
+    if status.replica.leader.is_none() && !status.replica.disk_hangs {
         return Err(ApiError::no_leader());
     }
     if let Some(error) = status.replica.why_behind() {
