@@ -30,15 +30,23 @@ impl Clocks {
         self.readings.retain(|node, _| nodes.contains(node));
     }
 
+    /// Returns what the known clocks of the voters show.
+    pub(super) fn shown(&self, members: &Membership, now: Instant) -> Vec<WallMillis> {
+        let of_voters = self.readings.iter().filter(|(node, _)| members.is_voter(**node));
+        of_voters
+            .map(|(_, (wall, at))| WallMillis(wall.0.saturating_add(now.since(*at).as_millis())))
+            .collect()
+    }
+
     /// Returns the estimate, or `None` if only one of several voters' clocks is known.
     pub(super) fn time(&self, members: &Membership, now: Instant) -> Option<WallMillis> {
-        let of_voters = self.readings.iter().filter(|(node, _)| members.is_voter(**node));
-        let shown =
-            of_voters.map(|(_, (wall, at))| wall.0.saturating_add(now.since(*at).as_millis()));
-        let mut times = Vec::from_iter(shown);
-        times.sort_unstable();
-
+        let times = self.shown(members, now);
         let is_enough = times.len() > 1 || members.is_quorum(|voter| self.knows(voter));
-        is_enough.then(|| WallMillis(times[(times.len() - 1) / 2]))
+        is_enough.then(|| reached_by_most(&times))
     }
+}
+
+/// Returns the latest time that most of these have reached. There must be at least one.
+pub(super) fn reached_by_most(times: &[WallMillis]) -> WallMillis {
+    *times.to_vec().select_nth_unstable((times.len() - 1) / 2).1
 }

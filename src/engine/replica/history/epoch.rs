@@ -158,7 +158,7 @@ impl Replica {
 
         if jump.is_none() && matches!(verdict, Verdict::Repair(_)) {
             // The numbers are too large for a jump, now and at every later attempt.
-            self.starts.forget_last_rise();
+            self.starts.forget_doubtful_rise();
         }
 
         match (jump.filter(|_| may_jump), restart) {

@@ -531,6 +531,19 @@ impl Cluster {
         self.replicas[&node].view().machine.rises().count()
     }
 
+    /// Lets each voter lead once.
+    fn lead_in_turns(&mut self) {
+        for next in ALL {
+            let leader = self.leader().unwrap();
+            let now = self.now;
+            if leader != next {
+                self.replicas.get_mut(&leader).unwrap().raft.transfer(now, next).unwrap();
+            }
+            self.write(leader, "k", "newer");
+            assert_eq!(self.leader(), Some(next));
+        }
+    }
+
     fn assert_has_risen(&mut self, node: NodeId) {
         self.write(node, "k", "new");
         let revision = self.replicas[&node].view().machine.revision().get();
@@ -666,14 +679,54 @@ fn a_short_rise_is_repaired_once_whoever_leads_later() {
     cluster.advance(Span::from_secs(2));
 
     cluster.connect_all();
-    for _ in 0..4 {
-        cluster.event(cluster.leader().unwrap(), Event::TransferLeadership);
-        cluster.write(NodeId(1), "k", "newer");
-    }
+    cluster.lead_in_turns();
     assert_eq!(cluster.epoch(), repaired);
 }
 
 caught_by!(JumpOutrunsClock, a_short_rise_is_repaired_once_whoever_leads_later());
+
+/// Returns a cluster whose first two voters have risen with a slow clock, and the epoch then.
+fn after_short_rise() -> (Cluster, Epoch) {
+    let mut cluster = settled();
+    cluster.set_clocks([SOON - 60_000, SOON, SOON]);
+    cluster.paused.insert(NodeId(3));
+    cluster.restart_with(&ALL, &following_clock());
+    cluster.write(NodeId(1), "k", "new");
+    let epoch = cluster.epoch();
+    (cluster, epoch)
+}
+
+#[test]
+fn a_correct_rise_does_not_hide_an_earlier_short_one() {
+    let (mut cluster, epoch) = after_short_rise();
+    cluster.set_clocks([cluster.clocks(NodeId(2)).wall.0; 3]);
+    cluster.restart_with(&[NodeId(1)], &following_clock());
+    cluster.assert_has_risen(NodeId(2));
+    assert_eq!(cluster.epoch(), epoch);
+
+    cluster.paused.clear();
+    cluster.connect_all();
+    cluster.lead_in_turns();
+    assert!(cluster.epoch() > epoch);
+}
+
+#[test]
+fn a_voter_with_a_slow_clock_that_applies_a_correct_rise_late_causes_no_jump() {
+    let mut cluster = settled();
+    cluster.set_clocks([SOON, SOON, SOON - 60_000]);
+    cluster.paused.insert(NodeId(3));
+    cluster.restart_with(&ALL, &following_clock());
+    cluster.assert_has_risen(NodeId(1));
+    let (epoch, leader) = (cluster.epoch(), cluster.leader_among(&[1, 2]).unwrap());
+
+    cluster.paused.clear();
+    cluster.greet(NodeId(3), leader);
+    cluster.greet(leader, NodeId(3));
+    cluster.advance(SECOND);
+    cluster.connect_all();
+    cluster.lead_in_turns();
+    assert_eq!(cluster.epoch(), epoch);
+}
 
 #[test]
 fn a_late_voter_causes_no_second_rise_if_the_first_was_right() {

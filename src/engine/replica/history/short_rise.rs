@@ -5,64 +5,112 @@
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{Instant, NodeId, WallMillis, mutant};
+use quorumd_base::{Instant, WallMillis, mutant};
 
-use super::clocks::Clocks;
+use super::clocks::{Clocks, reached_by_most};
 use crate::raft::Membership;
+use crate::replica::Now;
+use crate::state::EpochStart;
 
 /// Clocks that differ by less both have the correct date.
 const TOLERANCE_MILLIS: u64 = 1_000;
 
-/// What this node knew about the clocks at the last rise, and has learned since.
-#[derive(Debug)]
-pub(super) struct LastRise {
-    /// The time that the leader has chosen, unless it knew too few clocks.
-    to: Option<WallMillis>,
-    at: Instant,
-    clocks: Clocks,
-    /// The voters of that time whose clocks are still unknown.
-    absent: BTreeSet<NodeId>,
-    repair: Option<WallMillis>,
+/// Times that no revision stands for, such as those of unset clocks, do not differ.
+fn is_ahead(one: WallMillis, other: WallMillis) -> bool {
+    let [one, other] = [one, other].map(|it| EpochStart::time_at(EpochStart::revision_at(it)));
+    one.0.saturating_sub(other.0) > TOLERANCE_MILLIS
 }
 
-impl LastRise {
-    pub(super) fn new(
-        to: Option<WallMillis>,
-        clocks: Clocks,
+/// A rise that has stayed behind a voter's clock. Either that clock is fast, or the rise was short.
+#[derive(Debug)]
+pub(super) struct DoubtfulRise {
+    at: Instant,
+    /// The time that the rise has reached, or a later jump. A later rise repairs nothing, because
+    /// it ends no watch.
+    reached: WallMillis,
+    /// What the known clocks of the voters showed at the rise.
+    shown: Vec<WallMillis>,
+    /// The other voters of that time. One that has lost its disk returns only with the same name.
+    absent: BTreeSet<String>,
+}
+
+impl DoubtfulRise {
+    /// Returns `None` if there is no doubt about the rise to `to`, which happens at `at`.
+    pub(super) fn of(
+        to: WallMillis,
+        clocks: &Clocks,
         members: &Membership,
         at: Instant,
-    ) -> Self {
-        let absent =
-            members.voters().iter().copied().filter(|voter| !clocks.knows(*voter)).collect();
-        Self { to, at, clocks, absent, repair: None }
+    ) -> Option<Self> {
+        // A follower that applies an old rise cannot tell what the clocks showed at its time.
+        let estimate = clocks.time(members, at)?;
+        if is_ahead(estimate, to) || is_ahead(to, estimate) {
+            return None;
+        }
+
+        let (reached, shown) = (to.max(estimate), clocks.shown(members, at));
+        let absent = members.voters().iter().filter(|voter| !clocks.knows(**voter));
+        let absent = absent.map(|voter| members.members()[voter].name.clone()).collect();
+        let is_doubtful = shown.iter().any(|time| is_ahead(*time, reached));
+        is_doubtful.then_some(Self { at, reached, shown, absent })
     }
 
-    /// Notes the clock in a member's hello.
-    pub(super) fn note_clock(
-        &mut self,
-        peer: NodeId,
-        wall: WallMillis,
-        members: &Membership,
-        now: Instant,
-    ) {
+    /// Notes the clock in the hello of the member with this name.
+    pub(super) fn note_clock(&mut self, name: &str, wall: WallMillis, now: Instant) {
         mutant!(SlowRiseStands, return);
-        if !self.absent.remove(&peer) {
-            return;
-        }
-        let before = self.clocks.time(members, now);
-        self.clocks.record(peer, wall, now);
-        let Some(time) = self.clocks.time(members, now) else { return };
-
-        // A follower may have known fewer clocks than the leader, so the rise itself counts too.
-        let earliest = WallMillis(time.0.saturating_sub(TOLERANCE_MILLIS));
-        let at_rise = WallMillis(earliest.0.saturating_sub(now.since(self.at).as_millis()));
-        if Some(earliest) > before && Some(at_rise) > self.to {
-            self.repair = Some(time);
+        if self.absent.remove(name) {
+            self.shown.push(WallMillis(wall.0.saturating_sub(now.since(self.at).as_millis())));
         }
     }
 
-    /// Returns the time at which an absent voter has shown that the rise was too short.
-    pub(super) fn repair(&self) -> Option<WallMillis> {
-        self.repair
+    pub(super) fn note_jump(&mut self, to: WallMillis) {
+        self.reached = self.reached.max(to);
+    }
+
+    pub(super) fn is_short(&self) -> bool {
+        is_ahead(reached_by_most(&self.shown), self.reached)
+    }
+
+    /// Returns the time to jump to: the present, unless this node's own clock is behind.
+    pub(super) fn repair(&self, now: Now) -> WallMillis {
+        let then = reached_by_most(&self.shown);
+        let present = WallMillis(then.0.saturating_add(now.instant.since(self.at).as_millis()));
+        present.min(now.wall).max(then)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumd_base::{NodeId, Span};
+
+    use super::*;
+
+    const TRUE_TIME: WallMillis = WallMillis(1_800_000_000_000);
+    const SLOW: WallMillis = WallMillis(TRUE_TIME.0 - 60_000);
+
+    /// Returns the doubt about a rise to the slow clock of n1, at which these clocks were known.
+    fn rise(walls: &[WallMillis]) -> Option<DoubtfulRise> {
+        let (ids, members) = ([1, 2, 3].map(NodeId), crate::fixtures::voters(3));
+        let mut clocks = Clocks::default();
+        ids.into_iter().zip(walls).for_each(|(id, wall)| clocks.record(id, *wall, Instant::ZERO));
+        DoubtfulRise::of(SLOW, &clocks, &members, Instant::ZERO)
+    }
+
+    #[test]
+    fn one_clock_raises_no_doubt() {
+        assert!(rise(&[SLOW]).is_none());
+    }
+
+    #[test]
+    fn only_a_jump_that_reaches_the_time_of_the_rise_repairs_it() {
+        let mut rise = rise(&[SLOW, TRUE_TIME]).unwrap();
+        rise.note_jump(WallMillis(SLOW.0 + 10_000));
+        rise.note_clock("a-learner", TRUE_TIME, Instant::ZERO);
+        assert!(!rise.is_short());
+
+        rise.note_clock("n3", WallMillis(TRUE_TIME.0 + 9_000), Instant::ZERO + Span::from_secs(9));
+        assert!(rise.is_short());
+        rise.note_jump(TRUE_TIME);
+        assert!(!rise.is_short());
     }
 }

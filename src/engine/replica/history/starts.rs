@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use quorumd_base::{Index, Instant, NodeId, ReadContext, Term, WallMillis, mutant};
 
 use super::clocks::Clocks;
-use super::short_rise::LastRise;
+use super::short_rise::DoubtfulRise;
 use crate::raft::{Body, Campaign, Message};
 use crate::replica::{Now, Replica};
 use crate::state::{EpochStart, Operation};
@@ -37,7 +37,7 @@ pub(crate) struct Starts {
     clocks: Clocks,
     /// The time of another leader's rise that this node has just applied.
     applied_rise: Option<WallMillis>,
-    last_rise: Option<LastRise>,
+    doubtful_rise: Option<DoubtfulRise>,
     /// The time of a rise that the cluster's format has not allowed.
     postponed: Option<WallMillis>,
 }
@@ -94,8 +94,8 @@ impl Starts {
         !self.new.is_empty() || !matches!(self.trust, Trust::Vouched)
     }
 
-    pub(super) fn forget_last_rise(&mut self) {
-        self.last_rise = None;
+    pub(super) fn forget_doubtful_rise(&mut self) {
+        self.doubtful_rise = None;
     }
 
     /// Remembers a rise that the cluster's format does not allow yet.
@@ -149,34 +149,42 @@ impl Replica {
         if has_started || self.starts.has_started(self.node) {
             self.starts.clocks.record(peer, wall, now.instant);
         }
-        if let Some(last_rise) = &mut self.starts.last_rise {
-            last_rise.note_clock(peer, wall, self.raft.membership(), now.instant);
+        if let Some(rise) = &mut self.starts.doubtful_rise
+            && let Some(member) = self.raft.membership().members().get(&peer)
+        {
+            rise.note_clock(&member.name, wall, now.instant);
         }
     }
 
     /// Notes an applied operation, which may have raised the numbers.
     pub(crate) fn note_raised_numbers(&mut self, operation: &Operation) {
-        let revision = match operation {
-            Operation::Jump { has_lost_writes: true, .. } => None,
-            Operation::Jump { start: EpochStart { revision, .. }, .. }
-            | Operation::Rise { revision }
-                if !self.has_appended_new_epoch() =>
-            {
-                Some(*revision)
-            }
-            _ => return,
+        let (Operation::Jump { start: EpochStart { revision, .. }, .. }
+        | Operation::Rise { revision }) = operation
+        else {
+            return;
         };
-        self.starts.forget_last_rise();
-        self.starts.applied_rise = revision.map(EpochStart::time_at);
+        let to = EpochStart::time_at(*revision);
+        if let (Operation::Jump { .. }, Some(rise)) = (operation, &mut self.starts.doubtful_rise) {
+            rise.note_jump(to);
+        }
+        self.starts.applied_rise = Some(to).filter(|_| !self.has_appended_new_epoch());
     }
 
     /// Returns true if a rise was postponed or too short.
     pub(super) fn owes_rise(&self) -> bool {
-        self.starts.postponed.is_some() || self.repair().is_some()
+        self.starts.postponed.is_some() || self.short_rise().is_some()
     }
 
-    fn repair(&self) -> Option<WallMillis> {
-        self.starts.last_rise.as_ref()?.repair().filter(|_| self.has_rises())
+    fn short_rise(&self) -> Option<&DoubtfulRise> {
+        self.starts.doubtful_rise.as_ref().filter(|rise| rise.is_short() && self.has_rises())
+    }
+
+    /// Remembers a rise if it may have been short. Otherwise the doubt about an earlier one stays.
+    fn note_rise(&mut self, to: WallMillis, now: Now) {
+        let clocks = self.clocks_with_own(now);
+        if let Some(rise) = DoubtfulRise::of(to, &clocks, self.raft.membership(), now.instant) {
+            self.starts.doubtful_rise = Some(rise);
+        }
     }
 
     fn ask_running_voters(&mut self, now: Instant) {
@@ -282,15 +290,15 @@ impl Replica {
         // A postponed rise stays until it is applied, because this leader's entry may be lost.
         let postponed = self.starts.postponed.filter(|&time| self.is_behind_time(time));
         self.starts.postponed = postponed;
-        let clocks = self.clocks_with_own(now);
-        let members = self.raft.membership();
-        let time = clocks.time(members, now.instant).filter(|_| !is_vouched).max(postponed);
+        let estimate = self.clocks_with_own(now).time(self.raft.membership(), now.instant);
+        let estimate = estimate.filter(|_| !is_vouched);
+        let time = estimate.max(postponed);
 
-        if let Some(repair) = self.repair() {
+        if let Some(repair) = self.short_rise().map(|rise| rise.repair(now)) {
             return Verdict::Repair(time.map_or(repair, |time| time.max(repair)));
         }
-        if !is_vouched {
-            self.starts.last_rise = Some(LastRise::new(time, clocks, members, now.instant));
+        if let Some(estimate) = estimate {
+            self.note_rise(estimate, now);
         }
         time.map_or(Verdict::KeepNumbers, Verdict::RiseTo)
     }
@@ -309,11 +317,7 @@ impl Replica {
     /// Lets a follower note the clocks at a rise, and catch up after voters have started.
     pub(crate) fn follow_starts(&mut self, now: Now) {
         if let Some(to) = self.starts.applied_rise.take() {
-            // A node that replays an old rise at its start knows only its own clock.
-            let (clocks, members) = (self.clocks_with_own(now), self.raft.membership());
-            let is_known = clocks.time(members, now.instant).is_some();
-            self.starts.last_rise =
-                is_known.then(|| LastRise::new(Some(to), clocks, members, now.instant));
+            self.note_rise(to, now);
         }
 
         match self.starts.catch_up {
