@@ -7,15 +7,16 @@ use bytes::Bytes;
 use clap::Args;
 use nix::unistd::User;
 use quorumd_base::limits;
-use quorumd_client::messages::PrefixLogAnswer;
+use quorumd_client::messages::{LogAnswer, PrefixLogAnswer};
 use quorumd_client::{
     Code, KeyChange, KeyChangeKind, LogOptions, ReadOptions, Target, UndoOptions,
 };
 use quorumd_supervisor::exit::{Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::{escaped, print_note};
+use serde::Serialize;
 
-use super::transfer::undo::{UndoPrefix, no_changes};
+use super::transfer::undo::{Parts, UndoPrefix, no_changes};
 use crate::hints::glob_advice;
 use crate::output::{Output, bytes_of, table};
 use crate::session::{Session, WriteArgs};
@@ -63,14 +64,43 @@ impl Log {
             let message = format!("the history has no changes of \"{}\"", escaped(&key));
             return Err(Failure::new(NOT_FOUND, message + &prefix_advice(&key)));
         };
-        let own_node = session.client.status().await?.node;
+        let status = session.client.status().await?;
         let mut rows = vec![COLUMNS.map(str::to_owned).to_vec()];
-        rows.extend(response.changes.iter().map(|change| row(change, &own_node)));
-        session.output.print(&response, table(&rows))?;
+        rows.extend(response.changes.iter().map(|change| row(change, &status.node)));
+        let loss = loss_note(&response, status.compact_revision);
+        session
+            .output
+            .print(&KeyLog { log: &response, compacted: loss.is_some() }, table(&rows))?;
         if response.more && session.output == Output::Text {
             print_note(&format!("--revision {} shows older changes", oldest.revision - 1));
         }
+        if let Some(loss) = loss.filter(|_| session.output == Output::Text) {
+            print_note(loss);
+        }
         Ok(SUCCESS)
+    }
+}
+
+#[derive(Serialize)]
+struct KeyLog<'a> {
+    #[serde(flatten)]
+    log: &'a LogAnswer,
+    /// True if changes before the oldest one may be missing.
+    compacted: bool,
+}
+
+/// Says so if the key had changes before the oldest one that is remembered, or may have had some.
+fn loss_note(log: &LogAnswer, compact_revision: u64) -> Option<&'static str> {
+    let oldest = log.changes.last().filter(|_| !log.more)?;
+    let compacted = log.changes.iter().filter(|change| change.revision <= compact_revision);
+    match oldest.kind {
+        KeyChangeKind::Restore => Some("older changes are gone, because a backup has no history"),
+        KeyChangeKind::Create if compacted.count() < limits::TRAIL_VERSIONS_MAX => None,
+        // The key may have existed before, and format 1 does not tell a creation from a change.
+        _ if oldest.kind == KeyChangeKind::Create || oldest.time_ms.is_none() => {
+            Some("compaction may have dropped some older changes")
+        }
+        _ => Some("older changes are gone: compaction or `forget` has dropped them"),
     }
 }
 
@@ -180,6 +210,10 @@ pub(crate) struct Undo {
     /// With --prefix: show the differences, with their values, and change nothing
     #[arg(long, conflicts_with = "key")]
     dry_run: bool,
+    /// With --prefix: apply changes that do not fit one revision in several; readers can see them
+    /// half applied
+    #[arg(long, conflicts_with = "key")]
+    allow_parts: bool,
     /// Revert to the state at this revision [default: before the last change]
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
@@ -197,7 +231,9 @@ impl Undo {
             if prefix.is_empty() && !self.all {
                 return Err(Failure::new(USAGE, EMPTY_PREFIX));
             }
-            return UndoPrefix { prefix, to: self.to, dry_run: self.dry_run }.run(session).await;
+            let parts = if self.allow_parts { Parts::Allowed } else { Parts::Refused };
+            let undo = UndoPrefix { prefix, to: self.to, dry_run: self.dry_run, parts };
+            return undo.run(session).await;
         };
         let write = self.write_args.options();
         if let Some(to) = self.to

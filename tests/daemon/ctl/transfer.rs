@@ -1,5 +1,7 @@
 //! Tests `quorumctl export` and `import`.
 
+mod pipeline;
+
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;

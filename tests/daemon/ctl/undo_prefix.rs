@@ -89,13 +89,46 @@ fn a_deletion_in_several_revisions_is_undone_after_a_compaction() {
     run(socket, "delete --prefix a/");
     run(&cluster.nodes[0].admin_socket(), &format!("compact {}", revision(socket)));
 
-    let part = run_json(socket, "undo --prefix a/");
-    assert_eq!(part["changes"].as_array().unwrap().len(), 100);
-    assert!(part["suggested_to"].as_u64() >= Some(before) && part["compacted"] == true, "{part}");
-    let undo = format!("undo --prefix a/ --to {}", part["suggested_to"]);
-    assert!(run(socket, &undo).contains("created 1000, updated 0, deleted 0, unchanged 100"));
+    let refusal = expect_failure(socket, &["undo", "--prefix", "a/"], 4);
+    let mut named = refusal.split("--to ").skip(1).map(|rest| rest.split(' ').next().unwrap());
+    let to: u64 = named.next().unwrap().parse().unwrap();
+    assert!(to >= before && run(socket, "list a/").is_empty(), "{refusal}");
+    let undo = format!("undo --prefix a/ --to {to}");
+    assert!(run(socket, &undo).contains("created 1100, updated 0, deleted 0, unchanged 0"));
     assert_eq!(run(socket, &undo), "created 0, updated 0, deleted 0, unchanged 1100\n");
     assert_eq!(run(socket, "export a/"), exported);
+}
+
+#[test]
+fn only_a_prefix_that_never_had_a_key_is_not_found() {
+    let cluster = single_node();
+    let socket = cluster.socket(0);
+    run(socket, "put other 1");
+    let before = revision(socket).to_string();
+    expect_failure(socket, &["undo", "--prefix", "a/", "--to", &before], 3);
+
+    run(socket, "put a/new 1");
+    for deleted in [1, 0] {
+        let report = run(socket, &format!("undo --prefix a/ --to {before}"));
+        assert!(report.contains(&format!("deleted {deleted}")), "{report}");
+    }
+}
+
+#[test]
+fn the_log_of_a_key_says_when_older_changes_are_gone() {
+    let cluster = single_node();
+    let socket = cluster.socket(0);
+    run(socket, "put calm 1");
+    for value in 0..8 {
+        run(socket, &format!("put busy {value}"));
+    }
+    let note = |key| ctl(socket, &["log", key]).2;
+    assert_eq!(note("busy"), "");
+
+    run(&cluster.nodes[0].admin_socket(), &format!("compact {}", revision(socket)));
+    assert!(note("busy").contains("older changes are gone"), "{}", note("busy"));
+    assert_eq!(run_json(socket, "log busy")["compacted"], true);
+    assert_eq!(note("calm"), "");
 }
 
 #[test]

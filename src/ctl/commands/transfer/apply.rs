@@ -5,25 +5,106 @@
 
 use std::time::Duration;
 
-use quorumd_client::{Client, Code, Error, PutCondition, PutOptions, WriteOptions};
-use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, UNAVAILABLE};
+use bytes::Bytes;
+use quorumd_base::limits::LARGE_TXN_OPERATIONS_MAX;
+use quorumd_client::{
+    Client, Code, Error, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, WriteOptions,
+};
+use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, UNAVAILABLE, USAGE};
+use quorumd_support::terminal::print_note;
 
 use super::keys::shown;
-use super::plan::{Change, batches, check_quota, transaction};
+use super::plan::{Change, Plan, batches, check_quota, has_revision, transaction};
 
 /// A revision that no key has. No real one is longer, so a request fits if its rehearsal did.
 const NEVER: u64 = i64::MAX.unsigned_abs();
 /// Long enough for an election, or a restart of the daemon.
 pub(super) const RETRY_FOR: Duration = Duration::from_secs(15);
 
-/// Makes the changes. Returns the revision of each transaction. `retry` tells the user how to
-/// continue after a failure.
+/// Whether the caller accepts that changes take several revisions.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Parts {
+    Allowed,
+    Refused,
+}
+
+impl Parts {
+    /// Explains why these batches are refused, if they are. New keys replace nothing that readers
+    /// rely on, and a daemon with a lower limit does not promise one revision.
+    fn refusal(self, batches: &[&[Change]], operations_max: usize) -> Option<String> {
+        let changes = || batches.iter().copied().flatten();
+        let is_refused = self == Self::Refused
+            && batches.len() > 1
+            && operations_max == LARGE_TXN_OPERATIONS_MAX
+            && changes().any(|change| change.old.is_some());
+        is_refused.then(|| {
+            format!(
+                "the {} changes do not fit one revision, which takes {operations_max} changes \
+                 within the size of one request: add --allow-parts if readers may see them half \
+                 applied",
+                changes().count()
+            )
+        })
+    }
+
+    /// Tells a dry run if the real one would be refused.
+    pub(super) async fn warn(
+        self,
+        client: &Client,
+        prefix: &[u8],
+        plan: &Plan,
+    ) -> Result<(), Failure> {
+        let batches = batches(&plan.changes, LARGE_TXN_OPERATIONS_MAX);
+        if batches.len() > 1
+            && let Some(refusal) = self.refusal(&batches, operations_max(client, prefix).await?)
+        {
+            print_note(&format!("warning: {refusal}"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns how many operations a transaction may have. That depends on the daemon's version and
+/// configuration, and on the cluster's format, so this tries transactions that do nothing.
+pub(super) async fn operations_max(client: &Client, prefix: &[u8]) -> Result<usize, Failure> {
+    let readable = Bytes::copy_from_slice(if prefix.is_empty() { b"k" } else { prefix });
+    let (mut accepted, mut refused) = (1, LARGE_TXN_OPERATIONS_MAX + 1);
+    let mut count = LARGE_TXN_OPERATIONS_MAX;
+    while accepted < count {
+        let or_else = vec![TxnOperation::Get(Target::Key(readable.clone())); count];
+        let request = TxnRequest { or_else, ..TxnRequest::default() };
+        match client.txn(&request, &WriteOptions::retrying(RETRY_FOR)).await {
+            Ok(_) => accepted = count,
+            Err(error) if is_too_large(&error) => refused = count,
+            Err(error) => return Err(Failure::of_read(error)),
+        }
+        count = accepted.midpoint(refused);
+    }
+    Ok(accepted)
+}
+
+fn is_too_large(error: &Error) -> bool {
+    error.code() == Some(Code::TooLarge)
+}
+
+/// Makes the changes below `prefix`. Returns the revision of each transaction. `retry` tells the
+/// user how to continue after a failure.
 pub(super) async fn apply(
     client: &Client,
-    changes: &[Change],
+    prefix: &[u8],
+    plan: &Plan,
+    parts: Parts,
     retry: &str,
 ) -> Result<Vec<u64>, Failure> {
-    let batches = rehearse(client, changes).await?;
+    let changes = &plan.changes;
+    if changes.is_empty() {
+        return Ok(Vec::new());
+    }
+    let operations_max = operations_max(client, prefix).await?;
+    let batches = rehearse(client, batches(changes, operations_max)).await?;
+    if let Some(refusal) = parts.refusal(&batches, operations_max) {
+        return Err(Failure::new(USAGE, format!("nothing was changed: {refusal}")));
+    }
     // A single transaction cannot stop halfway, and not every caller may read the metrics.
     if batches.len() > 1
         && let Ok(metrics) = client.metrics().await
@@ -35,7 +116,8 @@ pub(super) async fn apply(
     let mut revisions = Vec::new();
     let mut done = 0;
     for batch in batches {
-        let mut failure = match send(client, batch, |change| change.revision).await {
+        let guards = &plan.guards[..plan.guards.len().min(operations_max - batch.len())];
+        let mut failure = match send_guarded(client, batch, guards).await {
             Ok(Some(revision)) => {
                 revisions.push(revision);
                 done += batch.len();
@@ -59,19 +141,18 @@ pub(super) async fn apply(
     Ok(revisions)
 }
 
-/// Returns batches that this daemon accepts. Its limits may be lower than the defaults.
+/// Returns batches that this daemon accepts. Its limits of size may be lower than the defaults.
 async fn rehearse<'a>(
     client: &Client,
-    changes: &'a [Change],
+    mut pending: Vec<&'a [Change]>,
 ) -> Result<Vec<&'a [Change]>, Failure> {
     let mut accepted = Vec::new();
-    let mut pending = batches(changes);
     pending.reverse();
 
     while let Some(batch) = pending.pop() {
-        match send(client, batch, |_| NEVER).await {
+        match send(client, batch, &[], |_| NEVER).await {
             Ok(_) => accepted.push(batch),
-            Err(error) if error.code() == Some(Code::TooLarge) && batch.len() > 1 => {
+            Err(error) if is_too_large(&error) && batch.len() > 1 => {
                 let (first, second) = batch.split_at(batch.len() / 2);
                 pending.extend([second, first]);
             }
@@ -88,16 +169,35 @@ async fn rehearse<'a>(
     Ok(accepted)
 }
 
+/// Sends a batch with as many of the guards as the request has room for.
+async fn send_guarded(
+    client: &Client,
+    batch: &[Change],
+    mut guards: &[(Bytes, u64)],
+) -> Result<Option<u64>, Error> {
+    loop {
+        match send(client, batch, guards, |change| change.revision).await {
+            Err(error) if is_too_large(&error) && !guards.is_empty() => {
+                guards = &guards[..guards.len() / 2];
+            }
+            result => return result,
+        }
+    }
+}
+
 /// Returns the new revision, or `None` if a key does not have its `required` revision.
 async fn send(
     client: &Client,
     batch: &[Change],
+    guards: &[(Bytes, u64)],
     required: fn(&Change) -> u64,
 ) -> Result<Option<u64>, Error> {
     let write = WriteOptions::retrying(RETRY_FOR);
     // The escapes of JSON can make a valid value too long for a transaction, but not for a PUT.
-    let [change @ Change { key, new: Some(value), .. }] = batch else {
-        let response = client.txn(&transaction(batch, required), &write).await?;
+    let ([change @ Change { key, new: Some(value), .. }], []) = (batch, guards) else {
+        let mut request = transaction(batch, required);
+        request.compares.extend(guards.iter().map(|(key, revision)| has_revision(key, *revision)));
+        let response = client.txn(&request, &write).await?;
         return Ok(response.succeeded.then_some(response.revision));
     };
     let condition = match required(change) {

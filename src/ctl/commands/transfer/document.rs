@@ -39,10 +39,14 @@ impl Syntax {
             _ => None,
         }
     }
+
+    /// Takes text that begins with a bracket for JSON.
+    pub(super) fn guess(text: &str) -> Self {
+        if text.trim_start().starts_with(['{', '[']) { Self::Json } else { Self::Yaml }
+    }
 }
 
-/// Reads the keys of a file, or of one `document` in it. Without a `syntax`, text that begins with
-/// a bracket is JSON.
+/// Reads the keys of a file, or of one `document` in it.
 pub(super) fn read(
     bytes: &[u8],
     syntax: Option<Syntax>,
@@ -50,15 +54,18 @@ pub(super) fn read(
     prefix: &Prefix,
 ) -> Result<Source, String> {
     let text: &str = &decode_text(bytes).map_err(|error| error.to_string())?;
-    let guess = if text.trim_start().starts_with(['{', '[']) { Syntax::Json } else { Syntax::Yaml };
-    let trees = match syntax.unwrap_or(guess) {
+    read_trees(parse(text, syntax.unwrap_or_else(|| Syntax::guess(text)))?, document, prefix)
+}
+
+/// Returns the documents of `text`.
+pub(super) fn parse(text: &str, syntax: Syntax) -> Result<Vec<Tree>, String> {
+    match syntax {
         Syntax::Json => json_tree::trees(text, RepeatedNames::Refused)
             .map_err(|error| format!("invalid JSON: {error}")),
         Syntax::Yaml => {
             yaml::trees(text, SOURCE_BYTES_MAX).map_err(|error| invalid_yaml(text, &error))
         }
-    };
-    read_trees(trees?, document, prefix)
+    }
 }
 
 /// Reads the keys of the parsed input, or of one `document` in it.

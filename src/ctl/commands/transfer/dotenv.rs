@@ -7,6 +7,7 @@ use super::format::Setting;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
+pub(super) const UNCLOSED: &str = "the closing quote is missing";
 const BACKTICKS: &str = "the value begins with a backtick, which only some programs read as a \
     quote: use single or double quotes";
 const REFERENCE: &str = "the value seems to refer to a variable, which is not expanded: write the \
@@ -124,7 +125,7 @@ fn quoted<'a>(
         }
         value.push('\n');
     }
-    Err("the closing quote is missing")
+    Err(UNCLOSED)
 }
 
 /// Returns true if `text` begins with a single quote that cannot end the value, unlike in `'C:\'`.

@@ -12,7 +12,8 @@ use super::keys::{Prefix, shown};
 use super::source::Source;
 use super::{dotenv, properties};
 
-const NO_TOML: &str = "TOML is not supported: convert it to JSON, as with `yq -p toml -o json`";
+pub(super) const NO_TOML: &str =
+    "TOML is not supported: convert it to JSON, as with `yq -p toml -o json`";
 
 /// The format that the name of a file announces.
 #[derive(Clone, Copy)]
@@ -79,17 +80,21 @@ pub(super) fn read(
             collect(properties::documents(&text)?, number, prefix)
         }
         Format::Toml => misnamed(NO_TOML.to_owned()),
-        Format::Unknown => json_or_yaml().map_err(|error| match begins_with_assignment(bytes) {
-            true => format!(
-                "{error}; NAME=value is read only from files named *.env or *.properties, and \
-                 {NO_TOML}"
-            ),
-            false => error,
-        }),
+        Format::Unknown => json_or_yaml().map_err(|error| with_advice(error, bytes)),
     }
 }
 
-fn with_lf(text: &str) -> String {
+/// Adds to the error about a file without a known name which names it could need.
+pub(super) fn with_advice(error: String, bytes: &[u8]) -> String {
+    if !begins_with_assignment(bytes) {
+        return error;
+    }
+    format!(
+        "{error}; NAME=value is read only from files named *.env or *.properties, and {NO_TOML}"
+    )
+}
+
+pub(super) fn with_lf(text: &str) -> String {
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 

@@ -6,26 +6,30 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorumd_client::{Client, Code, ListOptions, Record};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
 use quorumd_support::terminal::print_note;
 
-use super::apply::apply;
+use super::apply::{Parts, apply};
 use super::keys::Prefix;
 use super::plan::{Extra, Plan};
 use super::report::{self, Outcome, Report};
 use super::source::Source;
 use super::{directory, format, input};
+use crate::confirm::{ask_to_continue, has_terminal};
 use crate::session::Session;
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   quorumctl import app/ app.yaml --dry-run
+  quorumctl import app/ app.yaml --if-revision 42
   quorumctl import app/ config/ --prune
   consul kv export app/ | quorumctl import app/ -
   etcdctl get app/ --prefix -w json | quorumctl import app/ -
 
-Invalid input changes nothing. An interrupted import can be repeated.")]
+Up to 1,000 changes are one revision. Invalid input changes nothing. An interrupted import can be
+repeated.")]
 pub(crate) struct Import {
     /// Folder of keys to import into, such as app/; "" for all keys
     prefix: OsString,
@@ -38,33 +42,103 @@ pub(crate) struct Import {
     /// Show the differences, with their values, and change nothing
     #[arg(long)]
     dry_run: bool,
+    /// With --dry-run: exit with 4 if there are differences
+    #[arg(long, requires = "dry_run")]
+    exit_code: bool,
+    /// Exit with 4 rather than write or delete a key that has changed since this revision, which a
+    /// dry run prints
+    #[arg(long, value_name = "REVISION")]
+    if_revision: Option<u64>,
     /// Delete keys under the prefix that are not in the source, except leased keys and quorumd's
     /// own
     #[arg(long)]
     prune: bool,
+    /// Let --prune delete most of the keys without asking
+    #[arg(long, short)]
+    yes: bool,
+    /// Apply changes that do not fit one revision in several; readers can see them half applied
+    #[arg(long)]
+    allow_parts: bool,
 }
 
 fn document_number(text: &str) -> Result<NonZeroUsize, &'static str> {
     text.parse().map_err(|_| "documents are numbered from 1")
 }
 
+fn refused(status: u8, reason: &str) -> Failure {
+    Failure::new(status, format!("nothing was changed: {reason}"))
+}
+
+/// Returns the keys below a prefix, and the revision at which they were read.
+async fn list(client: &Client, prefix: &[u8]) -> Result<(Vec<Record>, u64), Failure> {
+    let mut page = client.list(prefix, &ListOptions::default()).await.map_err(Failure::of_read)?;
+    if page.more {
+        let start_after = page.keys.last().map(|record| record.key.clone());
+        let rest = ListOptions { start_after, revision: Some(page.revision), ..Default::default() };
+        page.keys.extend(client.list_all_with(prefix, rest).await.map_err(Failure::of_read)?);
+    }
+    Ok((page.keys, page.revision))
+}
+
+/// Refuses a plan with changes that a dry run at the revision `reviewed` has not shown.
+async fn check_reviewed(
+    client: &Client,
+    prefix: &[u8],
+    plan: &Plan,
+    reviewed: u64,
+) -> Result<(), Failure> {
+    let verdict = match client.diff(prefix, reviewed).await {
+        Ok(diff) => plan.check_reviewed(reviewed, &diff),
+        // A rollback has undone that revision.
+        Err(error) if error.code() == Some(Code::Compacted) => Err(error.to_string()),
+        Err(error) => return Err(Failure::of_read(error)),
+    };
+    verdict.map_err(|reason| refused(CONDITION_FAILED, &format!("{reason}; review a new dry run")))
+}
+
 impl Import {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let refused = |status, error| Failure::new(status, format!("nothing was changed: {error}"));
-        let source = self.read().map_err(|error| refused(USAGE, error))?;
-        let stored = session.client.list_all(source.prefix.as_bytes()).await;
-        let stored = stored.map_err(|error| Failure::from(error).into_read_failure())?;
+        let source = self.read().map_err(|error| refused(USAGE, &error))?;
+        let (client, prefix) = (&session.client, source.prefix.as_bytes());
+        let (stored, revision) = list(client, prefix).await?;
         let extra = if self.prune { Extra::Prune } else { Extra::Keep };
-        let plan =
-            Plan::new(&source, &stored, extra).map_err(|it| refused(CONDITION_FAILED, it))?;
-        let outcome = match self.dry_run {
-            true => Outcome::DryRun,
-            false => {
-                Outcome::Applied(apply(&session.client, &plan.changes, "repeat the command").await?)
-            }
+        let mut plan = Plan::new(&source, &stored, revision, extra)
+            .map_err(|error| refused(CONDITION_FAILED, &error))?;
+
+        if let Some(reviewed) = self.if_revision {
+            check_reviewed(client, prefix, &plan, reviewed).await?;
+            plan.guard_unchanged(&source, &stored);
+        }
+        if let Some(deletion) = plan.mass_deletion(&stored) {
+            self.confirm(&deletion)?;
+        }
+
+        let parts = if self.allow_parts { Parts::Allowed } else { Parts::Refused };
+        let outcome = if self.dry_run {
+            parts.warn(client, prefix, &plan).await?;
+            Outcome::DryRun
+        } else {
+            Outcome::Applied(apply(client, prefix, &plan, parts, "repeat the command").await?)
         };
         session.output.print(&Report::new(&plan, &outcome), report::text(&plan, &outcome))?;
-        Ok(SUCCESS)
+        Ok(if self.exit_code && !plan.changes.is_empty() { CONDITION_FAILED } else { SUCCESS })
+    }
+
+    /// Asks before most keys are deleted, because a truncated file is often still valid.
+    fn confirm(&self, deletion: &str) -> Result<(), Failure> {
+        if self.yes {
+            return Ok(());
+        }
+        let advice = format!("{deletion}: check that the source is complete, and add --yes");
+        if self.dry_run {
+            print_note(&format!("warning: {advice}"));
+            return Ok(());
+        }
+        if !has_terminal() {
+            return Err(refused(USAGE, &advice));
+        }
+        print_note(deletion);
+        ask_to_continue()
     }
 
     fn read(&self) -> Result<Source, String> {
@@ -78,7 +152,8 @@ impl Import {
             }
             directory::read(&self.source, &prefix)?
         } else {
-            let bytes = input::read(&self.source).map_err(|error| format!("{name}: {error}"))?;
+            let bytes = input::read(&self.source, self.document, &prefix)
+                .map_err(|error| format!("{name}: {error}"))?;
             if bytes.trim_ascii().is_empty() {
                 // This is what a pipe delivers if the command before it has failed.
                 return Err(format!("{name} is empty"));

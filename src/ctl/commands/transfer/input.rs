@@ -3,8 +3,10 @@
 //! The parsers need the whole text, and several times its size in memory. So the part that has
 //! arrived is checked whenever it has doubled, which at most doubles the work of one check.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::Read;
+use std::num::NonZeroUsize;
 use std::path::Path;
 
 use quorumd_base::limits;
@@ -12,32 +14,43 @@ use quorumd_support::os::decode_text;
 use quorumd_support::yaml::Extent;
 
 use super::format::Format;
-use super::properties;
+use super::keys::Prefix;
 use super::source::{SOURCE_BYTES_MAX, too_many_keys};
+use super::{beginning, properties};
 use crate::commands::kv::{WRITTEN_BYTES_MAX, standard_input};
 
 /// The number of bytes that are read before the first check.
-const FIRST_CHECK_BYTES: u64 = 1024 * 1024;
+const FIRST_CHECK_BYTES: u64 = 64 * 1024;
 /// Maximum number of keys in a source, if they were all empty.
 const KEYS_MAX: usize = SOURCE_BYTES_MAX as usize / limits::VERSION_OVERHEAD_BYTES;
 /// A cut leaves at most this many bytes of a character, in UTF-8 and in UTF-16.
 const PARTIAL_CHARACTER_BYTES_MAX: usize = 3;
 
-/// Returns the content of the file at `path`, or the standard input for `-`.
-pub(super) fn read(path: &Path) -> Result<Vec<u8>, String> {
+/// Returns the content of the file at `path`, or the standard input for `-`. The other arguments
+/// are those of `format::read`.
+pub(super) fn read(
+    path: &Path,
+    number: Option<NonZeroUsize>,
+    prefix: &Prefix,
+) -> Result<Vec<u8>, String> {
     let format = Format::of_path(path);
     if path.as_os_str() == "-" {
-        return read_from(standard_input(), format);
+        return read_from(standard_input(), format, number, prefix);
     }
 
     let file = File::open(path).map_err(|error| error.to_string())?;
     if file.metadata().is_ok_and(|metadata| metadata.len() > SOURCE_BYTES_MAX) {
         return Err(too_long());
     }
-    read_from(file, format)
+    read_from(file, format, number, prefix)
 }
 
-fn read_from(mut input: impl Read, format: Format) -> Result<Vec<u8>, String> {
+fn read_from(
+    mut input: impl Read,
+    format: Format,
+    number: Option<NonZeroUsize>,
+    prefix: &Prefix,
+) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let mut length = FIRST_CHECK_BYTES;
     loop {
@@ -50,7 +63,10 @@ fn read_from(mut input: impl Read, format: Format) -> Result<Vec<u8>, String> {
             return Err(too_long());
         }
 
-        check_beginning(&bytes, format)?;
+        let text = decode_beginning(&bytes, format)?;
+        check_extent(&text, format)?;
+        beginning::check(&text, format, number, prefix)
+            .map_err(|error| format!("in its first {} KiB: {error}", length / 1024))?;
         length = (2 * length).min(SOURCE_BYTES_MAX + 1);
     }
 }
@@ -59,17 +75,20 @@ fn too_long() -> String {
     format!("longer than {SOURCE_BYTES_MAX} bytes")
 }
 
-/// Refuses the beginning of a file that is no text, or already has too long a value or too many
-/// keys.
-fn check_beginning(bytes: &[u8], format: Format) -> Result<(), String> {
+/// Decodes the beginning of a file, which may end within a character.
+fn decode_beginning(bytes: &[u8], format: Format) -> Result<Cow<'_, str>, String> {
     let decode = |length: usize| match format {
         Format::Properties => properties::decode(&bytes[..length]),
         _ => decode_text(&bytes[..length]).map_err(|error| error.to_string()),
     };
-    let text = decode(bytes.len()).or_else(|error| {
+    decode(bytes.len()).or_else(|error| {
         let mut shorter = (1..=PARTIAL_CHARACTER_BYTES_MAX).map(|cut| decode(bytes.len() - cut));
         shorter.find_map(Result::ok).ok_or(error)
-    })?;
+    })
+}
+
+/// Refuses the beginning of a file that already has too long a value or too many keys.
+fn check_extent(text: &str, format: Format) -> Result<(), String> {
     if text.len() <= WRITTEN_BYTES_MAX {
         return Ok(());
     }
@@ -78,11 +97,11 @@ fn check_beginning(bytes: &[u8], format: Format) -> Result<(), String> {
     if matches!(format, Format::Env | Format::Properties) {
         let has_long_line = text.split(['\n', '\r']).any(|line| line.len() > WRITTEN_BYTES_MAX);
         // Such a file may also hold JSON, with all its keys on one line.
-        let has_long_value = has_long_line && Extent::of(&text).scalar_bytes > WRITTEN_BYTES_MAX;
+        let has_long_value = has_long_line && Extent::of(text).scalar_bytes > WRITTEN_BYTES_MAX;
         return if has_long_value { Err(too_long_value) } else { Ok(()) };
     }
 
-    let extent = Extent::of(&text);
+    let extent = Extent::of(text);
     if extent.scalar_bytes > WRITTEN_BYTES_MAX {
         return Err(format!("line {}: {too_long_value}", extent.scalar_line));
     }
@@ -96,7 +115,11 @@ fn check_beginning(bytes: &[u8], format: Format) -> Result<(), String> {
 mod tests {
     use std::io::{self, Read as _};
 
-    use super::{Format, read_from};
+    use super::{Format, Prefix};
+
+    fn read_from(input: impl io::Read, format: Format) -> Result<Vec<u8>, String> {
+        super::read_from(input, format, None, &Prefix::new(b"p/")?)
+    }
 
     const MIB: u64 = 1024 * 1024;
 
@@ -117,14 +140,19 @@ mod tests {
     #[test]
     #[ignore = "long: at the limits of size"]
     fn long_a_value_or_a_map_beyond_the_limits_is_refused_before_its_end() {
-        let many_keys = "k: 1\n".repeat(3_000_000);
-        for (start, filler, format, cause) in [
-            ("{\"a\": 1,\n\"b\": \"", b',', Format::Unknown, "line 2: a value is longer"),
-            ("A=", b'x', Format::Env, "a value is longer"),
-            (many_keys.as_str(), b'#', Format::Unknown, "the keys need more"),
+        // The shortest distinct names that are enough.
+        let letter = |number: u32| char::from(b'#' + (number % 56) as u8);
+        let name =
+            |it: u32| String::from_iter([1, 56, 3_136, 175_616].map(|unit| letter(it / unit)));
+        let many_keys: String = (0..2_200_000).map(|it| format!("\"{}\":1,", name(it))).collect();
+        let many_keys = format!("{{{many_keys}");
+        for (start, filler, format, cause, limit) in [
+            ("{\"a\": 1,\n\"b\": \"", b',', Format::Unknown, "line 2: a value is longer", 16),
+            ("A=", b'x', Format::Env, "a value is longer", 16),
+            (many_keys.as_str(), b'\n', Format::Unknown, "the keys need more", 32),
         ] {
             let (error, read) = refusal(start.as_bytes(), filler, format);
-            assert!(error.contains(cause) && read == 16, "{error} after {read} MiB");
+            assert!(error.contains(cause) && read == limit, "{error} after {read} MiB");
         }
     }
 

@@ -6,9 +6,11 @@
 //! `source.rs`, from there to a `plan.rs`, and to a `report.rs`. `keys.rs` and `paths.rs` have the
 //! rules for names.
 //! `format.rs` chooses `dotenv.rs` or `properties.rs` as the parser if the file has such a name.
+//! `beginning.rs` judges a file that `input.rs` has not read to its end.
 //! `undo.rs` reads its plan from the history instead of a file.
 
 mod apply;
+mod beginning;
 mod directory;
 mod document;
 mod dotenv;

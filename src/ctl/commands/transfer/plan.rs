@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorumd_base::limits;
+use quorumd_client::messages::DiffAnswer;
 use quorumd_client::{
-    Compare, CompareOp, Field, Operand, Record, Target, TxnOperation, TxnRequest,
+    Compare, CompareOp, Field, KeyChange, Operand, Record, Target, TxnOperation, TxnRequest,
 };
 
 use super::keys::{Skip, shown};
@@ -36,13 +37,27 @@ pub(super) struct Plan {
     pub(super) changes: Vec<Change>,
     pub(super) unchanged: usize,
     pub(super) skipped: BTreeMap<Bytes, Skip>,
+    /// The revision of the store that the plan has compared with.
+    pub(super) revision: u64,
+    /// Keys that need no change, but must still have this `mod_revision`.
+    pub(super) guards: Vec<(Bytes, u64)>,
 }
 
 impl Plan {
-    /// `stored` has all keys with the prefix of the source.
-    pub(super) fn new(source: &Source, stored: &[Record], extra: Extra) -> Result<Self, String> {
+    pub(super) fn empty(revision: u64) -> Self {
+        let (changes, skipped, guards) = Default::default();
+        Self { changes, unchanged: 0, skipped, revision, guards }
+    }
+
+    /// `stored` has all keys with the prefix of the source, as they were at `revision`.
+    pub(super) fn new(
+        source: &Source,
+        stored: &[Record],
+        revision: u64,
+        extra: Extra,
+    ) -> Result<Self, String> {
         let stored: BTreeMap<_, _> = stored.iter().map(|record| (&record.key, record)).collect();
-        let mut plan = Self { changes: Vec::new(), unchanged: 0, skipped: source.skipped.clone() };
+        let mut plan = Self { skipped: source.skipped.clone(), ..Self::empty(revision) };
         for (key, value) in &source.values {
             match stored.get(key).copied() {
                 Some(Record { lease: Some(lease), .. }) => {
@@ -78,6 +93,46 @@ impl Plan {
         }
         Ok(plan)
     }
+
+    /// Refuses changes that a dry run at the revision `reviewed` cannot have shown. `diff` has the
+    /// keys that have changed since.
+    ///
+    /// A key that already matches the source is no obstacle, so that an interrupted import can be
+    /// repeated under the same condition.
+    pub(super) fn check_reviewed(&self, reviewed: u64, diff: &DiffAnswer) -> Result<(), String> {
+        if !(diff.epoch_revision..=diff.revision).contains(&reviewed) {
+            return Err(format!("revision {reviewed} is not in this cluster's history"));
+        }
+        let changed: BTreeMap<_, _> = diff.keys.iter().map(|it| (&it.key, &it.current)).collect();
+        for Change { key, old, .. } in &self.changes {
+            if let Some(KeyChange { revision, .. }) = changed.get(key) {
+                let key = shown(key);
+                return Err(format!("{key} has changed at revision {revision}, after {reviewed}"));
+            }
+            // A deleted key can vanish from the history without a trace.
+            if old.is_none() && diff.compacted {
+                let key = shown(key);
+                return Err(format!(
+                    "revision {reviewed} is compacted, so {key} may have been deleted since"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the changes depend on the keys that already match the source too. Otherwise two
+    /// imports of different keys could both succeed at once, and leave a mix of their sources.
+    pub(super) fn guard_unchanged(&mut self, source: &Source, stored: &[Record]) {
+        let unchanged = stored.iter().filter(|it| source.values.get(&it.key) == it.value.as_ref());
+        self.guards = unchanged.map(|it| (it.key.clone(), it.mod_revision)).collect();
+    }
+
+    /// Describes the deletions if they take more than half of the keys that pruning could delete.
+    pub(super) fn mass_deletion(&self, stored: &[Record]) -> Option<String> {
+        let deleted = self.changes.iter().filter(|change| change.new.is_none()).count();
+        let all = stored.iter().filter(|record| Skip::of(record).is_none()).count();
+        (2 * deleted > all).then(|| format!("--prune deletes {deleted} of {all} keys"))
+    }
 }
 
 impl Change {
@@ -94,12 +149,7 @@ impl Change {
 /// Returns the transaction that makes these changes if each key has the `mod_revision` that
 /// `required` returns for it.
 pub(super) fn transaction(changes: &[Change], required: fn(&Change) -> u64) -> TxnRequest {
-    let compare = |change: &Change| Compare {
-        key: change.key.clone(),
-        field: Field::ModRevision,
-        op: CompareOp::Equal,
-        value: Operand::Number(required(change)),
-    };
+    let compare = |change: &Change| has_revision(&change.key, required(change));
     let operation = |Change { key, new, .. }: &Change| match new {
         Some(value) => TxnOperation::Put { key: key.clone(), value: value.clone(), lease: None },
         None => TxnOperation::Delete(Target::Key(key.clone())),
@@ -111,18 +161,32 @@ pub(super) fn transaction(changes: &[Change], required: fn(&Change) -> u64) -> T
     }
 }
 
-/// Divides changes into the fewest batches that fit the default limits of a transaction. A change
-/// that fits none is a batch of its own.
-pub(super) fn batches(mut changes: &[Change]) -> Vec<&[Change]> {
+pub(super) fn has_revision(key: &Bytes, mod_revision: u64) -> Compare {
+    Compare {
+        key: key.clone(),
+        field: Field::ModRevision,
+        op: CompareOp::Equal,
+        value: Operand::Number(mod_revision),
+    }
+}
+
+/// Returns an upper bound of the bytes that a change takes in a request.
+pub(super) fn request_bytes(change: &Change) -> usize {
+    let alone = transaction(std::slice::from_ref(change), |_| u64::MAX);
+    serde_json::to_vec(&alone).map_or(0, |json| json.len())
+}
+
+/// Divides changes into the fewest batches that fit the default size of a request. A change that
+/// fits none is a batch of its own.
+pub(super) fn batches(mut changes: &[Change], operations_max: usize) -> Vec<&[Change]> {
     let mut batches = Vec::new();
     while !changes.is_empty() {
         let mut bytes = 0;
         let fits = |change: &&Change| {
-            let alone = transaction(std::slice::from_ref(*change), |_| u64::MAX);
-            bytes += serde_json::to_vec(&alone).map_or(0, |json| json.len());
+            bytes += request_bytes(change);
             bytes <= limits::REQUEST_BYTES_MAX
         };
-        let count = changes.iter().take(limits::TXN_OPERATIONS_MAX).take_while(fits).count();
+        let count = changes.iter().take(operations_max).take_while(fits).count();
         let (batch, rest) = changes.split_at(count.max(1));
         batches.push(batch);
         changes = rest;

@@ -26,6 +26,7 @@ pub(super) struct Report {
     changes: Vec<ChangeView>,
     unchanged: usize,
     skipped: Vec<SkipView>,
+    compared_revision: u64,
     revisions: Vec<u64>,
 }
 
@@ -64,7 +65,14 @@ impl Report {
         });
         let skip = |(key, &reason): (&Bytes, _)| SkipView { key: KeyName(key.clone()), reason };
         let skipped = plan.skipped.iter().map(skip).collect();
-        Self { dry_run, changes: changes.collect(), unchanged: plan.unchanged, skipped, revisions }
+        Self {
+            dry_run,
+            changes: changes.collect(),
+            unchanged: plan.unchanged,
+            skipped,
+            compared_revision: plan.revision,
+            revisions,
+        }
     }
 }
 
@@ -86,7 +94,8 @@ pub(super) fn text(plan: &Plan, outcome: &Outcome) -> String {
     lines.push(match outcome {
         Outcome::DryRun => format!(
             "dry run: would create {created}, update {updated}, delete {deleted}; \
-             unchanged {unchanged}"
+             unchanged {unchanged}; compared with revision {}",
+            plan.revision
         ),
         Outcome::Applied(revisions) => format!(
             "created {created}, updated {updated}, deleted {deleted}, unchanged {unchanged}{}",

@@ -12,7 +12,7 @@ use super::keys::{Prefix, Skip, Values};
 use super::plan::{Change, Extra, Plan, batches, transaction};
 use super::report::{self, Outcome, Report};
 use super::source::Source;
-use super::{format, paths};
+use super::{beginning, format, paths};
 
 fn read(prefix: &str, text: &str) -> Result<Source, String> {
     document::read(text.as_bytes(), None, None, &Prefix::new(prefix.as_bytes())?)
@@ -46,10 +46,15 @@ proptest! {
     fn any_export_is_read_back(
         text in btree_map("(?s).{0,8}", "(?s).{0,12}", 1..6),
         binary in vec(any::<u8>(), 0..8),
+        cut in 0..200_usize,
     ) {
         let mut values: Values = text.into_iter().map(|(k, v)| (k.into(), v.into())).collect();
         values.insert("binary".into(), binary.into());
         assert_round_trip(&values);
+        for syntax in [Syntax::Json, Syntax::Yaml] {
+            let text = document::write(&values, syntax).unwrap();
+            assert_eq!(check_beginning("-", &text[..text.floor_char_boundary(cut)]), Ok(()));
+        }
     }
 }
 
@@ -309,6 +314,68 @@ fn an_unreadable_file_is_refused_with_its_line_or_format() {
     }
 }
 
+fn check_beginning(name: &str, text: &str) -> Result<(), String> {
+    beginning::check(text, format::Format::of_path(name.as_ref()), None, &Prefix::new(b"")?)
+}
+
+#[test]
+fn no_beginning_of_a_valid_file_is_refused() {
+    let listed = r#"{"key":"a","value":"],\"","mod_revision":3,"lease":null}"#;
+    let other = listed.replace("\"a\"", "\"b\"");
+    let yaml = "%YAML 1.2\n---\nd: &d\n  x: 1\ne:\n  <<:\n  -\n    y: 2\n  - *d\n? long\n  name\n\
+        : \"one\n\n  two\n  three\n  four\"\nf: [1,\n  2,\n  3]\ng: |\n  a: b: c\nh: !!binary\n  /wA=\n";
+    for (name, text) in [
+        ("-", r#"{"a": -1.5e3, "b": {"c": [1, {"d": "\ud83d\ude00"}], "e": {"$base64": "/wA="}}}"#),
+        ("-", r#"{"count": 1, "header": {"revision": 1}, "kvs": [{"key": "YQ==", "value": ""}]}"#),
+        ("-", r#"[{"key": "a", "flags": 0, "value": "/w=="}, {"key": "b", "value": "YQ=="}]"#),
+        ("-", &format!("{listed}\n{other}\n")),
+        ("-", "- key: a\n  value: /w==\n  flags: 0\n- key: b\n  value: YQ==\n"),
+        ("-", "key: a\nvalue: b\nmod_revision: 1\n---\nkey: b\nvalue: b\nmod_revision: 1\n"),
+        ("-", yaml),
+        ("a.yaml", "{a: 1,\n b: 2,\n c: 3,\n d: 4,\n e: 5}\n"),
+        ("a.env", "A=1\r\nB=\"one\ntwo\nthree\nfour\"\nC=3\n"),
+        ("a.env", yaml),
+        ("a.toml", yaml),
+        ("a.properties", "a=1\nb=\\u00\\\n  e9\n"),
+    ] {
+        let prefix = Prefix::new(b"").unwrap();
+        format::read(name.as_ref(), text.as_bytes(), None, &prefix).expect(text);
+        for end in 0..=text.len() {
+            assert_eq!(check_beginning(name, &text[..end]), Ok(()), "{}", &text[..end]);
+        }
+    }
+}
+
+#[test]
+fn a_wrong_file_is_refused_by_its_beginning() {
+    for (name, start, line, cause) in [
+        ("-", "", "{\"level\":\"info\"}\n", "choose one with --document"),
+        ("-", "[", "{\"level\":\"info\"},", "item 1 of the list"),
+        ("-", "{", "\"a\":1,", "duplicate key"),
+        ("-", "", "[INFO] started\n", "invalid JSON"),
+        ("-", "", "Jan 9 web1 cron: job: started\n", "invalid YAML"),
+        ("-", "", "id,name,price\n", "expected a map"),
+        ("-", "", "- item\n", "item 1 of the list"),
+        ("-", "", "a: 1\n", "duplicate key"),
+        ("-", "", "A=1\n", "*.env"),
+        ("a.env", "", "request served\n", "line 1: expected NAME=value"),
+        ("a.properties", "", "a=\\user\n", "line 1"),
+        ("a.toml", "", "a = 1\n", "TOML"),
+    ] {
+        let error = check_beginning(name, &(start.to_owned() + &line.repeat(20))).expect_err(line);
+        assert!(error.contains(cause), "{line}: {error}");
+    }
+}
+
+#[test]
+fn only_unchanged_keys_guard_an_import() {
+    let source = read("", "same: 1\nchanged: 2").unwrap();
+    let store = [stored("changed", "1"), stored("extra", ""), stored("same", "1")];
+    let mut plan = Plan::new(&source, &store, 7, Extra::Keep).unwrap();
+    plan.guard_unchanged(&source, &store);
+    assert_eq!(plan.guards, [(Bytes::from("same"), 3)]);
+}
+
 #[test]
 fn pruning_spares_leased_and_internal_keys() {
     let source = read("", "same: 1\nchanged: \"a\\nB\\nc\"\nnew: 3\nquorumd-reboot: x").unwrap();
@@ -320,8 +387,8 @@ fn pruning_spares_leased_and_internal_keys() {
         stored("quorumd-once/job", ""),
         stored("same", "1"),
     ];
-    assert_eq!(Plan::new(&source, &store, Extra::Keep).unwrap().changes.len(), 2);
-    let plan = Plan::new(&source, &store, Extra::Prune).unwrap();
+    assert_eq!(Plan::new(&source, &store, 7, Extra::Keep).unwrap().changes.len(), 2);
+    let plan = Plan::new(&source, &store, 7, Extra::Prune).unwrap();
     let expected = "\
 update changed
   - b\\n
@@ -332,12 +399,12 @@ delete extra
 skip leased (attached to a lease)
 skip quorumd-once/job (belongs to quorumd)
 skip quorumd-reboot (belongs to quorumd)
-dry run: would create 1, update 1, delete 1; unchanged 1";
+dry run: would create 1, update 1, delete 1; unchanged 1; compared with revision 7";
     assert_eq!(report::text(&plan, &Outcome::DryRun), expected);
     let applied = serde_json::to_value(Report::new(&plan, &Outcome::Applied(vec![4]))).unwrap();
     assert_eq!(applied["changes"][0], serde_json::json!({"action": "update", "key": "changed"}));
 
-    let refusal = |text| Plan::new(&read("", text).unwrap(), &store, Extra::Prune).unwrap_err();
+    let refusal = |text| Plan::new(&read("", text).unwrap(), &store, 7, Extra::Prune).unwrap_err();
     assert!(refusal("leased: 1").contains("lease 1"));
     assert!(refusal("unrelated: 1").contains("would delete them all"));
 }
@@ -348,11 +415,11 @@ fn batches_fit_a_transaction() {
         let new = Some(Bytes::from(value));
         let change = |_| Change { key: "k".into(), old: None, new: new.clone(), revision: 0 };
         let changes: Vec<Change> = (0..count).map(change).collect();
-        for batch in batches(&changes).iter().filter(|batch| batch.len() > 1) {
+        for batch in batches(&changes, 128).iter().filter(|batch| batch.len() > 1) {
             let json = serde_json::to_vec(&transaction(batch, |_| u64::MAX)).unwrap();
             assert!(json.len() <= limits::REQUEST_BYTES_MAX);
         }
-        batches(&changes).iter().map(|batch| batch.len()).collect::<Vec<_>>()
+        batches(&changes, 128).iter().map(|batch| batch.len()).collect::<Vec<_>>()
     };
     assert_eq!(sizes(300, Vec::new()), [128, 128, 44]);
     assert_eq!(sizes(3, vec![0xff; 500_000]), [2, 1]);

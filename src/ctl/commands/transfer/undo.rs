@@ -12,9 +12,10 @@ use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, US
 use quorumd_support::terminal::print_note;
 use serde::Serialize;
 
-use super::apply::{RETRY_FOR, apply};
+pub(crate) use super::apply::Parts;
+use super::apply::{RETRY_FOR, apply, operations_max};
 use super::keys::{Skip, reserved, shown};
-use super::plan::{Change, Plan};
+use super::plan::{Change, Plan, request_bytes};
 use super::report::{self, Outcome, Report};
 use crate::hints::hint_at_glob;
 use crate::session::Session;
@@ -32,6 +33,7 @@ pub(crate) struct UndoPrefix {
     pub(crate) prefix: Bytes,
     pub(crate) to: Option<u64>,
     pub(crate) dry_run: bool,
+    pub(crate) parts: Parts,
 }
 
 #[derive(Serialize)]
@@ -54,6 +56,7 @@ impl UndoPrefix {
             Some(to) => (to, None),
             None => {
                 let series = last_series(client, &self.prefix).await?;
+                check_not_a_part(client, &self.prefix, &series).await?;
                 (series.last - 1, Some(series))
             }
         };
@@ -62,30 +65,17 @@ impl UndoPrefix {
         if to > diff.revision {
             return Err(Failure::new(USAGE, format!("revision {to} does not exist yet")));
         }
-        if diff.keys.is_empty() && diff.unchanged == 0 && diff.compacted {
-            return Err(match before_epoch(&diff, to) {
-                Some(cause) => Failure::new(NOT_FOUND, format!("nothing was changed: {cause}")),
-                None => no_changes(&self.prefix),
-            });
+        if diff.keys.is_empty() && diff.unchanged == 0 {
+            check_known(client, &self.prefix, &diff, to).await?;
         }
-        let plan = plan(&diff.keys, diff.unchanged as usize);
-        if let Some(ref series @ Series { last, .. }) = series {
+        let plan = plan(&diff);
+        if let Some(series) = &series {
             hint_at_deletion(client, &self.prefix, series).await;
-            if diff.evicted {
-                let message = format!(
-                    "nothing was changed: the history before or after revision {last} is \
-                     incomplete; see `quorumctl log --prefix`, and choose a revision with --to"
-                );
-                return Err(Failure::new(NOT_FOUND, message));
-            }
-            if diff.keys.iter().any(|it| it.current.revision > last && skip(it).is_none()) {
-                let message = "nothing was changed: another client is changing these keys; \
-                    choose a revision with --to";
-                return Err(Failure::new(CONDITION_FAILED, message));
-            }
+            check_last_revision(&diff, series.last)?;
         }
 
         let outcome = if self.dry_run {
+            self.parts.warn(client, &self.prefix, &plan).await?;
             Outcome::DryRun
         } else {
             // After an interruption, the last revision is a part of this undo.
@@ -93,7 +83,7 @@ impl UndoPrefix {
             if series.is_some() && plan.changes.len() > 1 {
                 print_note(&format!("undoing revision {}; if interrupted, {retry}", to + 1));
             }
-            Outcome::Applied(apply(client, &plan.changes, &retry).await?)
+            Outcome::Applied(apply(client, &self.prefix, &plan, self.parts, &retry).await?)
         };
 
         let series = series.filter(|series| series.first < series.last);
@@ -106,13 +96,65 @@ impl UndoPrefix {
         };
         session.output.print(&report, report::text(&plan, &outcome))?;
         if let Some(series) = series {
-            print_note(&series.advice());
+            print_note(&series.advice("see the rest"));
         }
         if plan.changes.is_empty() {
             hint_at_glob(&self.prefix);
         }
         Ok(report_losses(&plan, &diff, to))
     }
+}
+
+/// Refuses to revert only the end of a deletion or import that took several revisions.
+async fn check_not_a_part(client: &Client, prefix: &[u8], series: &Series) -> Result<(), Failure> {
+    let Some((last, previous)) = series.last_two_sizes() else { return Ok(()) };
+    // The parts of an older daemon may still be in the history.
+    let is_full = previous.changes >= limits::ENTRY_CHANGES_MAX
+        || previous.changes == limits::TXN_OPERATIONS_MAX
+        || previous.bytes + last.largest_bytes > limits::REQUEST_BYTES_MAX
+        || previous.changes == operations_max(client, prefix).await?;
+    if !is_full {
+        return Ok(());
+    }
+    let message = format!(
+        "nothing was changed: {}, or revert only the last revision with --to {}",
+        series.advice("see all of it"),
+        series.last - 1
+    );
+    Err(Failure::new(CONDITION_FAILED, message))
+}
+
+/// Refuses a prefix without keys, unless the history shows that it has had some.
+async fn check_known(
+    client: &Client,
+    prefix: &[u8],
+    diff: &DiffAnswer,
+    to: u64,
+) -> Result<(), Failure> {
+    let options = LogOptions { limit: Some(1), ..LogOptions::default() };
+    let log = client.log_prefix(prefix, &Bytes::new(), &options).await.map_err(Failure::of_read)?;
+    match before_epoch(diff, to) {
+        Some(cause) => Err(Failure::new(NOT_FOUND, format!("nothing was changed: {cause}"))),
+        None if log.changes.is_empty() => Err(no_changes(prefix)),
+        None => Ok(()),
+    }
+}
+
+/// Refuses unless `diff` has exactly the changes of the revision `last`.
+fn check_last_revision(diff: &DiffAnswer, last: u64) -> Result<(), Failure> {
+    if diff.evicted {
+        let message = format!(
+            "nothing was changed: the history before or after revision {last} is incomplete; see \
+             `quorumctl log --prefix`, and choose a revision with --to"
+        );
+        return Err(Failure::new(NOT_FOUND, message));
+    }
+    if diff.keys.iter().any(|it| it.current.revision > last && skip(it).is_none()) {
+        let message = "nothing was changed: another client is changing these keys; choose a \
+            revision with --to";
+        return Err(Failure::new(CONDITION_FAILED, message));
+    }
+    Ok(())
 }
 
 /// Says what the history has lost or may have lost, and returns the exit status.
@@ -155,9 +197,9 @@ pub(crate) fn no_changes(prefix: &[u8]) -> Failure {
     Failure::new(NOT_FOUND, message)
 }
 
-fn plan(keys: &[ChangedKey], unchanged: usize) -> Plan {
-    let mut plan = Plan { changes: Vec::new(), unchanged, skipped: BTreeMap::new() };
-    for changed in keys {
+fn plan(diff: &DiffAnswer) -> Plan {
+    let mut plan = Plan { unchanged: diff.unchanged as usize, ..Plan::empty(diff.revision) };
+    for changed in &diff.keys {
         let key = changed.key.clone();
         let old = changed.current.value.clone();
         let new = changed.former.as_ref().and_then(|former| former.value.clone());
@@ -203,6 +245,26 @@ struct Series {
     may_begin_earlier: bool,
     /// True if the log has no other changes.
     is_whole_log: bool,
+    /// The sizes of the revisions that fit, and perhaps of one before `first`.
+    sizes: BTreeMap<u64, Size>,
+}
+
+/// How much of a transaction the changes of one revision take.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    changes: usize,
+    bytes: usize,
+    largest_bytes: usize,
+}
+
+impl Size {
+    fn add(&mut self, key: &Bytes, change: &KeyChange) {
+        let new = change.value.clone();
+        let bytes = request_bytes(&Change { key: key.clone(), old: None, new, revision: 0 });
+        self.changes += 1;
+        self.bytes += bytes;
+        self.largest_bytes = self.largest_bytes.max(bytes);
+    }
 }
 
 impl Series {
@@ -215,7 +277,14 @@ impl Series {
             keys: BTreeSet::new(),
             may_begin_earlier: false,
             is_whole_log: false,
+            sizes: BTreeMap::new(),
         }
+    }
+
+    /// Returns the sizes of the last revision and of the one before it, if the series has both.
+    fn last_two_sizes(&self) -> Option<(Size, Size)> {
+        let mut sizes = self.sizes.range(self.first..).rev().map(|(_, size)| *size);
+        sizes.next().zip(sizes.next())
     }
 
     /// Takes the next older change. Returns false if the series began after that change.
@@ -235,16 +304,17 @@ impl Series {
         let deletes_first = change.revision < self.oldest.revision
             && change.value.is_none()
             && self.oldest.value.is_some();
+        self.sizes.entry(change.revision).or_default().add(&key, &change);
         self.oldest = change;
         !deletes_first && self.keys.insert(key)
     }
 
-    fn advice(&self) -> String {
+    fn advice(&self, purpose: &str) -> String {
         let Self { first, last, .. } = self;
         let or_earlier = if self.may_begin_earlier { " or earlier" } else { "" };
         format!(
             "revision {last} may be only a part of a deletion or import that began at revision \
-             {first}{or_earlier}: see the rest with --to {} --dry-run",
+             {first}{or_earlier}: {purpose} with --to {} --dry-run",
             first - 1
         )
     }

@@ -1,0 +1,189 @@
+//! Tests that an import or undo is one revision, and that it changes only what was reviewed.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use serde_json::Value;
+
+use crate::ctl::cli::{expect_failure, expect_success};
+use crate::support::harness::{Cluster, Options, ctl};
+use crate::support::http::get;
+
+/// One node, and a file to import into `app/`.
+struct Pipeline {
+    cluster: Cluster,
+    file: String,
+}
+
+impl Pipeline {
+    fn new(more: &str, format: u32) -> Self {
+        let options = Options { size: Some(1), more: more.to_owned(), ..Options::default() };
+        let mut cluster = Cluster::prepare(&options);
+        cluster.nodes[0].format = format;
+        cluster.restart_node(0);
+        let file = format!("{}/app.yaml", cluster.directory.path().display());
+        Self { cluster, file }
+    }
+
+    fn start() -> Self {
+        Self::new("", quorumd::engine::wire::FORMAT)
+    }
+
+    fn write(&self, text: &str) {
+        fs::write(&self.file, text).unwrap();
+    }
+
+    fn write_keys(&self, count: usize, value: &str) {
+        self.write(&(0..count).map(|key| format!("k{key:04}: {value}\n")).collect::<String>());
+    }
+
+    /// `import` stands for the import of the file.
+    fn words<'a>(&'a self, line: &'a str) -> Vec<&'a str> {
+        let expand = |word| match word {
+            "import" => vec!["import", "app/", &self.file],
+            word => vec![word],
+        };
+        line.split(' ').flat_map(expand).collect()
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str) -> String {
+        expect_success(self.cluster.socket(0), &self.words(line))
+    }
+
+    /// Expects a refusal that changes nothing, and returns its message.
+    #[track_caller]
+    fn refused(&self, line: &str, status: i32) -> String {
+        let before = self.run("list app/ -o json");
+        let message = expect_failure(self.cluster.socket(0), &self.words(line), status);
+        assert!(self.run("list app/ -o json") == before, "{message}");
+        message
+    }
+
+    /// Returns the conditional import that follows a dry run.
+    fn review(&self) -> String {
+        let report = self.run("import --prune --dry-run -o json");
+        let report: Value = serde_json::from_str(&report).unwrap();
+        format!("import --prune --if-revision {}", report["compared_revision"])
+    }
+
+    /// Returns the number of revisions from which the keys are.
+    fn revisions(&self) -> usize {
+        let page = get(self.cluster.socket(0), "/v1/kv?prefix=app/&limit=10000").json();
+        let keys = page["keys"].as_array().unwrap().iter();
+        BTreeSet::from_iter(keys.map(|key| key["mod_revision"].as_u64())).len()
+    }
+
+    fn count(&self, value: &str) -> usize {
+        self.run("list app/").lines().filter(|line| line.ends_with(value)).count()
+    }
+}
+
+#[test]
+fn a_thousand_changes_are_one_revision_and_more_need_consent() {
+    let app = Pipeline::start();
+    app.write_keys(1_001, "old");
+    app.run("import");
+    assert_eq!(app.revisions(), 2, "new keys need no consent");
+
+    app.write_keys(1_001, "new");
+    assert!(app.refused("import", 2).contains("--allow-parts"));
+    let (_, _, warning) = ctl(app.cluster.socket(0), &app.words("import --dry-run"));
+    assert!(warning.contains("--allow-parts"), "{warning}");
+    app.run("import --allow-parts");
+    let refusal = app.refused("undo --prefix app/", 4);
+    let to = refusal.split("--to ").nth(1).unwrap().split(' ').next().unwrap();
+    assert!(app.refused(&format!("undo --prefix app/ --to {to}"), 2).contains("--allow-parts"));
+    app.run(&format!("undo --prefix app/ --to {to} --allow-parts"));
+    assert_eq!(app.count("old"), 1_001);
+
+    app.run("delete app/k1000");
+    app.write_keys(600, "new");
+    app.run("import --prune");
+    assert_eq!((app.revisions(), app.count("")), (1, 600));
+    app.run("undo --prefix app/");
+    assert_eq!((app.revisions(), app.count("old")), (1, 1_000));
+}
+
+#[test]
+fn changes_beyond_one_request_need_consent() {
+    let app = Pipeline::start();
+    app.write_keys(2, "old");
+    app.run("import");
+    app.write_keys(2, &"v".repeat(800_000));
+    assert!(app.refused("import", 2).contains("--allow-parts"));
+    app.run("import --allow-parts");
+    assert!(app.refused("undo --prefix app/", 4).contains("--to"));
+}
+
+#[test]
+fn an_older_format_and_a_lowered_limit_work_in_parts() {
+    let newest = quorumd::engine::wire::FORMAT;
+    for (more, format, parts) in [("", 9, 2), ("limits: {txn_operations: 50}\n", newest, 3)] {
+        let app = Pipeline::new(more, format);
+        for value in ["old", "new"] {
+            app.write_keys(133, value);
+            app.run("import");
+        }
+        assert_eq!((app.revisions(), app.count("new")), (parts, 133));
+        assert!(app.refused("undo --prefix app/", 4).contains("--to"));
+    }
+}
+
+#[test]
+fn a_conditional_import_reverts_no_hotfix() {
+    let app = Pipeline::start();
+    app.write("a: 1\nb: 1\nc: 1\n");
+    app.run("import");
+    app.run("import --dry-run --exit-code");
+    for (value, hotfix) in (2..).zip(["put app/a 0", "put app/b 0", "delete app/b", "put app/x 0"])
+    {
+        app.write(&format!("a: {value}\nb: 1\nc: 1\n"));
+        let (status, report, _) =
+            ctl(app.cluster.socket(0), &app.words("import --dry-run --exit-code"));
+        assert!(status == Some(4) && report.contains("compared with revision"), "{report}");
+
+        let reviewed = app.review();
+        app.run(hotfix);
+        let key = hotfix.split(' ').nth(1).unwrap();
+        assert!(app.refused(&reviewed, 4).contains(key), "{hotfix}");
+
+        // Neither other keys nor its own changes stop an import.
+        let reviewed = app.review();
+        let lease = app.run("lease grant --ttl 1h");
+        app.run(&format!("put app/worker{value} up --lease {}", lease.trim_end()));
+        app.run("put apple 1");
+        assert!(app.run(&reviewed).contains("update app/a"));
+        assert!(app.run(&reviewed).contains("created 0, updated 0, deleted 0"));
+    }
+    for unknown in ["0", "9000000000000000"] {
+        app.refused(&format!("import --if-revision {unknown}"), 4);
+    }
+}
+
+#[test]
+fn a_conditional_import_does_not_bring_back_a_forgotten_key() {
+    let app = Pipeline::start();
+    app.write("leaked: 1\n");
+    app.run("import");
+    let reviewed = app.review();
+    app.run("delete app/leaked");
+    app.run("put other 1");
+    expect_success(&app.cluster.nodes[0].admin_socket(), &["forget", "--prefix", "app/"]);
+    assert!(app.refused(&reviewed, 4).contains("may have been deleted"));
+}
+
+#[test]
+fn pruning_most_keys_needs_a_confirmation() {
+    let app = Pipeline::start();
+    app.write_keys(6, "1");
+    app.run("import");
+    app.write_keys(3, "1");
+    app.run("import --prune");
+
+    app.write_keys(1, "2");
+    assert!(app.refused("import --prune", 2).contains("deletes 2 of 3 keys"));
+    app.run("import --prune --dry-run");
+    app.run("import --prune --yes");
+    assert_eq!(app.run("list app/"), "app/k0000\t2\n");
+}
