@@ -13,8 +13,8 @@
 //! - The end of the stream means that `quorumctl` has ended.
 //!
 //! The guard responds only with notes for people, one in each line. The note [`NOT_STARTED`] also
-//! proves that the command has never run, and [`HANDLED_SIGINT`] that SIGINT has not killed it, which
-//! no exit status can.
+//! proves that the command has never run, and [`HANDLED_SIGINT`] that SIGINT has not killed it,
+//! which no exit status can.
 //!
 //! A `quorumctl` that has waited during an upgrade starts the guard of the new version, so messages
 //! keep their form, and unknown ones are ignored.

@@ -327,7 +327,7 @@ impl Rounds {
     }
 
     fn unavailable(&mut self, now: BootInstant, message: String) -> Vec<Step> {
-        // The daemon may still be starting. Without a time limit, a wrong socket would hang a script.
+        // The daemon may still be starting. Without a limit, a wrong socket would hang a script.
         let is_limited = self.settings.restart == Restart::Never && self.settings.wait.is_some();
         if is_limited && !self.wait.has_begun && !self.wait_left(now).is_zero() {
             self.wait.has_begun = true;

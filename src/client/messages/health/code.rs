@@ -79,8 +79,8 @@ codes! {
     AgentRulesDiffer = "agent_rules_differ", Warning, There, "quorumctl reload",
         "an agent's rights depend on its member, and a revoked token may still work";
     AgentTokenExposed = "agent_token_exposed", Warning, Any, "quorumctl agents",
-        "every user of that host has the agent's rights; run `chmod 600` on the token's file there, \
-         and replace the token if somebody may have copied it";
+        "every user of that host has the agent's rights; run `chmod 600` on the token's file \
+         there, and replace the token if somebody may have copied it";
     AwaitsRestore = "awaits_restore", Critical, Any, "quorumctl backup restore FILE",
         "applications get errors, and no service or job runs";
     Behind = "behind", Warning, There, "journalctl -u quorumd -n 50",
