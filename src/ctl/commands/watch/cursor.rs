@@ -9,9 +9,11 @@ use std::io::{self};
 use std::path::{Path, PathBuf};
 
 use quorumd_supervisor::exit::{FAILED, Failure, USAGE};
-use quorumd_support::os::{FileLock, read_small_file, replace_file};
+use quorumd_support::os::{FileLock, read_small_file};
 use quorumd_support::terminal::for_terminal;
 use serde::{Deserialize, Serialize};
+
+use crate::output_file;
 
 /// The content of the state file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,10 +41,9 @@ impl CursorFile {
             Failure::new(FAILED, format!("{what} {}: {error}", path.display()))
         };
 
-        // A pipe would block the start, and the first update would replace it or a device.
-        if path.metadata().is_ok_and(|it| !it.is_file()) {
-            return Err(fails("cannot use the state file", &"not a regular file"));
-        }
+        output_file::replaceable(path).map_err(|error| {
+            Failure::new(USAGE, format!("cannot use the state file {}: {error}", path.display()))
+        })?;
 
         let lock = File::options()
             .append(true)
@@ -78,7 +79,7 @@ impl CursorFile {
     /// Replaces the content durably. If this fails, the file still has its old or its new content.
     pub fn save(&self, revision: u64, epoch: u64) -> io::Result<()> {
         let cursor = Cursor { watch: self.watch.clone(), revision, epoch };
-        replace_file(&self.path, 0o600, serde_json::to_string(&cursor)? + "\n")
+        output_file::write(&self.path, serde_json::to_string(&cursor)? + "\n")
     }
 }
 
@@ -121,7 +122,7 @@ mod tests {
         let (huge, pipe) = (directory.path().join("huge"), directory.path().join("pipe"));
         File::create(&huge).unwrap().set_len(1 << 30).unwrap();
         rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, rustix::fs::Mode::RWXU).unwrap();
-        for (path, words) in [(huge, "longer than"), (pipe, "not a regular file")] {
+        for (path, words) in [(huge, "longer than"), (pipe, "a pipe")] {
             let refusal = CursorFile::open(&path, "prefix a/").err().unwrap();
             assert!(refusal.message.contains(words), "{}", refusal.message);
         }
