@@ -251,6 +251,8 @@ impl Operator<'_> {
             false => None,
         };
         let number = self.rng.next_u64() as u32;
+        // A backup from before a restore is never replaced.
+        let _ = std::fs::remove_file(cluster.hosts[0].home.join("backup"));
         self.use_backup("save", Request::Save(number))?;
         sleep(Duration::from_millis(self.rng.below(4_000)));
         self.use_backup("restore --yes", Request::Restore(number))

@@ -183,7 +183,7 @@ manual_copies() {
 
     let_copies_reach_web3
     follow_page operations/recovery.md 'A copy has reached a member'
-    prints '"value":"red"' inside web3 cat /home/web3-keys.json
+    inside web3 grep -qa 'app/color..red' /home/web3.backup
     follow_page operations/recovery.md 'Raise the tokens'
 }
 

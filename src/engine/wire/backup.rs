@@ -74,13 +74,13 @@ pub struct BackupHeader {
     /// The number of keys.
     pub keys: u64,
     /// The last revisions that have led to this backup, the oldest first, from format 10 on. An
-    /// earlier backup at any other revision may have writes that a rollback or a restore has undone.
+    /// earlier backup at another revision may have writes that a rollback or a restore has undone.
     pub history: Vec<BackupRevisions>,
 }
 
 impl BackupHeader {
     /// Maximum length of [`history`](Self::history), with which a header ends within 512 bytes.
-    pub const HISTORY_MAX: usize = 14;
+    pub const HISTORY_MAX: usize = 6;
 
     fn version(&self) -> u32 {
         match self.cluster_id {

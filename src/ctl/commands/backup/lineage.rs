@@ -1,5 +1,5 @@
-//! Decides whether a backup *descends* from an earlier one of its cluster: whether it has all of that
-//! backup's writes, or later writes that replace them.
+//! Decides whether a backup *descends* from an earlier one of its cluster: whether it has all of
+//! that backup's writes, or later writes that replace them.
 //!
 //! A rollback of volumes leaves the lost revisions in a gap, and a restore begins a new history.
 //! From format 10 on, a header lists the last revisions that have led to it, so the files alone

@@ -47,7 +47,7 @@ pub(super) async fn prune(
     Ok(())
 }
 
-/// Refuses to let the backup `new` replace one at `path` that may have the last copy of some writes.
+/// Refuses to let the backup `new` replace one at `path` that may have lost writes.
 pub(super) async fn check_replacement(
     client: &Client,
     path: &Path,

@@ -2,8 +2,8 @@
 //!
 //! The last `keep` files stay. So does every backup from which no other one descends
 //! (`lineage.rs`): the newest of a replaced cluster, and the newest with writes that a restore or a
-//! rollback has undone. Later backups would otherwise push out all copies of the lost keys. Restarts
-//! leave nothing behind.
+//! rollback has undone. Later backups would otherwise push out all copies of the lost keys.
+//! Restarts leave nothing behind.
 //!
 //! A backup from before format 9 has no id. It belongs to a cluster only if its epoch proves that.
 //! Any other epoch counts as a cluster of its own: a restore looks like a replacement there, and

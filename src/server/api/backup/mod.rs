@@ -43,7 +43,7 @@ use crate::sidecar::http::stream::Body;
 /// Number of records in one list while a backup is collected. A single list of a million records
 /// would be moved again and again while it grows, and the replica would wait for that.
 const PAGE_KEYS: usize = 16 * limits::LIST_STEP_KEYS;
-/// Maximum size in bytes of the pauses and drains that a restore keeps until it has checked the file.
+/// Maximum size in bytes of the pauses and drains that a restore keeps in memory.
 const EXCLUSIONS_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The content of a backup.
@@ -319,8 +319,8 @@ impl Upload {
         self.add_exclusions(timeout).await
     }
 
-    /// Keeps a pause or a drain for a cluster that waits for this backup. The operators of a running
-    /// cluster know better than a backup what may run.
+    /// Keeps a pause or a drain for a cluster that waits for this backup. The operators of a
+    /// running cluster know better than a backup what may run.
     fn keep(&mut self, exclusion: BackupExclusion) -> Result<(), ApiError> {
         if !self.context.node.view().machine.awaits_restore() {
             return Ok(());
