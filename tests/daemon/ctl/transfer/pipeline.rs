@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::ctl::cli::{expect_failure, expect_success};
 use crate::support::harness::{Cluster, Options, ctl};
-use crate::support::http::get;
+use crate::support::http::{ask, get, post};
 
 /// One node, and a file to import into `app/`.
 struct Pipeline {
@@ -106,6 +106,29 @@ fn a_thousand_changes_are_one_revision_and_more_need_consent() {
 }
 
 #[test]
+fn the_largest_transaction_and_its_outcome_outlive_a_restart() {
+    let mut cluster = Pipeline::start().cluster;
+    let absent = |key| json!({"key": format!("{key}"), "field": "version", "op": "==", "value": 0});
+    let put = |key| json!({"put": {"key": format!("{key}"), "value": ""}});
+    let txn = |count| {
+        let (compares, puts) = (Value::from_iter((0..count).map(absent)), (0..count).map(put));
+        let puts = Value::from_iter(puts);
+        json!({"if": compares, "then": puts, "else": puts}).to_string()
+    };
+    post(cluster.socket(0), "/v1/txn", &txn(1_001)).expect(413);
+
+    let send = |cluster: &Cluster| {
+        let headers = [("Idempotency-Key", "once")];
+        ask(cluster.socket(0), "POST /v1/txn", &headers, txn(1_000).as_bytes()).expect(200).json()
+    };
+    let first = send(&cluster);
+    assert_eq!(first["results"].as_array().unwrap().len(), 1_000);
+    cluster.nodes[0].stop();
+    cluster.restart_node(0);
+    assert!(send(&cluster) == first);
+}
+
+#[test]
 fn changes_beyond_one_request_need_consent() {
     let app = Pipeline::start();
     app.write_keys(2, "old");
@@ -158,6 +181,29 @@ fn a_conditional_import_reverts_no_hotfix() {
     }
     for unknown in ["0", "9000000000000000"] {
         app.refused(&format!("import --if-revision {unknown}"), 4);
+    }
+}
+
+#[test]
+fn of_two_simultaneous_conditional_imports_only_one_succeeds() {
+    let app = Pipeline::start();
+    let (socket, path) = (app.cluster.socket(0), &app.file);
+    app.write("a: 0\nb: 0\n");
+    for _ in 0..3 {
+        app.run("import");
+        let reviewed = app.review();
+        let revision = reviewed.rsplit(' ').next().unwrap();
+        let import = |number, text| {
+            let file = format!("{path}.{number}");
+            fs::write(&file, text).unwrap();
+            ctl(socket, &["import", "app/", &file, "--if-revision", revision]).0
+        };
+        let mut statuses = std::thread::scope(|scope| {
+            let other = scope.spawn(|| import(1, "a: 1\nb: 0\n"));
+            [import(2, "a: 0\nb: 1\n"), other.join().unwrap()]
+        });
+        statuses.sort();
+        assert_eq!((statuses, app.count("1")), ([Some(0), Some(4)], 1));
     }
 }
 
