@@ -66,6 +66,19 @@ fn a_terminal_shows_the_progress_and_an_error_replaces_it() {
     );
 }
 
+#[test]
+fn a_backup_is_not_sent_through_a_terminal() {
+    if !has(&["script"]) {
+        return;
+    }
+    let mut script = Command::new("script");
+    script.args(["-qec", r#""$CTL" --socket missing backup save -"#, "/dev/null"]);
+    script.env("SHELL", "/bin/sh").env("CTL", program("quorumctl"));
+    let output = script.output().unwrap();
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("a terminal would damage"));
+}
+
 /// Returns a backup of this many keys.
 fn large_backup(keys: u64) -> Vec<u8> {
     backup_at(Revision(9), keys)

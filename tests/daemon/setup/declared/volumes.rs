@@ -117,6 +117,8 @@ fn a_learner_with_lost_writes_serves_nothing_until_it_is_emptied() {
     fleet.run_learner(&mut learner, "--ephemeral=1h");
     until_problem(&learner, "history_lost", "app has writes that a leader lacks");
     assert_eq!(learner.get("/v1/kv/k?consistency=local").text(), "lost");
+    let save = format!("backup save --local {}", fleet.file("lost.backup").display());
+    assert!(ctl(&learner, &save).contains(": 1 key at revision"));
 
     lose_volume(&mut learner);
     fleet.run_learner(&mut learner, "--ephemeral=1h");
