@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd_base::{Instant, NodeId, WallMillis};
+use quorumd_base::{Instant, NodeId, Span, WallMillis};
 
 use crate::raft::Membership;
 
@@ -28,6 +28,11 @@ impl Clocks {
 
     pub(super) fn keep_only(&mut self, nodes: &BTreeSet<NodeId>) {
         self.readings.retain(|node, _| nodes.contains(node));
+    }
+
+    /// Returns the time since the oldest reading.
+    pub(super) fn age(&self, now: Instant) -> Span {
+        self.readings.values().map(|(_, at)| now.since(*at)).max().unwrap_or(Span::ZERO)
     }
 
     /// Returns what the known clocks of the voters show.

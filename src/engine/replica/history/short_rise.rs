@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{Instant, WallMillis, mutant};
+use quorumd_base::{Instant, Span, WallMillis, mutant};
 
 use super::clocks::{Clocks, reached_by_most};
 use crate::raft::Membership;
@@ -21,10 +21,16 @@ fn is_ahead(one: WallMillis, other: WallMillis) -> bool {
     one.0.saturating_sub(other.0) > TOLERANCE_MILLIS
 }
 
+fn earlier(time: WallMillis, by: Span) -> WallMillis {
+    WallMillis(time.0.saturating_sub(by.as_millis()))
+}
+
 /// A rise that has stayed behind a voter's clock. Either that clock is fast, or the rise was short.
 #[derive(Debug)]
 pub(super) struct DoubtfulRise {
-    at: Instant,
+    noted: Instant,
+    /// The time from the rise to `noted`.
+    lag: Span,
     /// The time that the rise has reached, or a later jump. A later rise repairs nothing, because
     /// it ends no watch.
     reached: WallMillis,
@@ -35,32 +41,38 @@ pub(super) struct DoubtfulRise {
 }
 
 impl DoubtfulRise {
-    /// Returns `None` if there is no doubt about the rise to `to`, which happens at `at`.
+    /// Returns `None` if there is no doubt about the rise to `to`, which is decided or applied now.
     pub(super) fn of(
         to: WallMillis,
         clocks: &Clocks,
         members: &Membership,
-        at: Instant,
+        now: Instant,
     ) -> Option<Self> {
-        // A follower that applies an old rise cannot tell what the clocks showed at its time.
-        let estimate = clocks.time(members, at)?;
-        if is_ahead(estimate, to) || is_ahead(to, estimate) {
+        // A follower applies the rise late. If it has read the clocks only after the rise, or if
+        // they cannot have led to it, then the leader has known other clocks.
+        let estimate = clocks.time(members, now)?;
+        let lag = Span::from_millis(estimate.0.saturating_sub(to.0));
+        if is_ahead(earlier(estimate, clocks.age(now)), to) || is_ahead(to, estimate) {
             return None;
         }
 
-        let (reached, shown) = (to.max(estimate), clocks.shown(members, at));
+        let shown = Vec::from_iter(clocks.shown(members, now).iter().map(|it| earlier(*it, lag)));
         let absent = members.voters().iter().filter(|voter| !clocks.knows(**voter));
         let absent = absent.map(|voter| members.members()[voter].name.clone()).collect();
-        let is_doubtful = shown.iter().any(|time| is_ahead(*time, reached));
-        is_doubtful.then_some(Self { at, reached, shown, absent })
+        let is_doubtful = shown.iter().any(|time| is_ahead(*time, to));
+        is_doubtful.then_some(Self { noted: now, lag, reached: to, shown, absent })
     }
 
     /// Notes the clock in the hello of the member with this name.
     pub(super) fn note_clock(&mut self, name: &str, wall: WallMillis, now: Instant) {
         mutant!(SlowRiseStands, return);
         if self.absent.remove(name) {
-            self.shown.push(WallMillis(wall.0.saturating_sub(now.since(self.at).as_millis())));
+            self.shown.push(earlier(wall, self.age(now)));
         }
+    }
+
+    fn age(&self, now: Instant) -> Span {
+        now.since(self.noted) + self.lag
     }
 
     pub(super) fn note_jump(&mut self, to: WallMillis) {
@@ -74,14 +86,14 @@ impl DoubtfulRise {
     /// Returns the time to jump to: the present, unless this node's own clock is behind.
     pub(super) fn repair(&self, now: Now) -> WallMillis {
         let then = reached_by_most(&self.shown);
-        let present = WallMillis(then.0.saturating_add(now.instant.since(self.at).as_millis()));
+        let present = WallMillis(then.0.saturating_add(self.age(now.instant).as_millis()));
         present.min(now.wall).max(then)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use quorumd_base::{NodeId, Span};
+    use quorumd_base::NodeId;
 
     use super::*;
 
@@ -89,21 +101,34 @@ mod tests {
     const SLOW: WallMillis = WallMillis(TRUE_TIME.0 - 60_000);
 
     /// Returns the doubt about a rise to the slow clock of n1, at which these clocks were known.
-    fn rise(walls: &[WallMillis]) -> Option<DoubtfulRise> {
+    fn rise(walls: &[WallMillis], applied_after: Span) -> Option<DoubtfulRise> {
         let (ids, members) = ([1, 2, 3].map(NodeId), crate::fixtures::voters(3));
         let mut clocks = Clocks::default();
         ids.into_iter().zip(walls).for_each(|(id, wall)| clocks.record(id, *wall, Instant::ZERO));
-        DoubtfulRise::of(SLOW, &clocks, &members, Instant::ZERO)
+        DoubtfulRise::of(SLOW, &clocks, &members, Instant::ZERO + applied_after)
     }
 
     #[test]
     fn one_clock_raises_no_doubt() {
-        assert!(rise(&[SLOW]).is_none());
+        assert!(rise(&[SLOW], Span::ZERO).is_none());
+    }
+
+    #[test]
+    fn a_follower_with_a_slow_disk_doubts_only_a_rise_that_it_has_witnessed() {
+        let lag = Span::from_secs(5);
+        let later = |time: WallMillis| WallMillis(time.0 + lag.as_millis());
+        assert!(rise(&[SLOW, TRUE_TIME].map(later), Span::ZERO).is_none());
+
+        for (third, is_short) in [(SLOW, false), (TRUE_TIME, true)] {
+            let mut rise = rise(&[SLOW, TRUE_TIME], lag).unwrap();
+            rise.note_clock("n3", later(third), Instant::ZERO + lag);
+            assert_eq!(rise.is_short(), is_short);
+        }
     }
 
     #[test]
     fn only_a_jump_that_reaches_the_time_of_the_rise_repairs_it() {
-        let mut rise = rise(&[SLOW, TRUE_TIME]).unwrap();
+        let mut rise = rise(&[SLOW, TRUE_TIME], Span::ZERO).unwrap();
         rise.note_jump(WallMillis(SLOW.0 + 10_000));
         rise.note_clock("a-learner", TRUE_TIME, Instant::ZERO);
         assert!(!rise.is_short());

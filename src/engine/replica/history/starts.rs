@@ -167,7 +167,10 @@ impl Replica {
         if let (Operation::Jump { .. }, Some(rise)) = (operation, &mut self.starts.doubtful_rise) {
             rise.note_jump(to);
         }
-        self.starts.applied_rise = Some(to).filter(|_| !self.has_appended_new_epoch());
+        // A repair follows its leader's clock, which may be the slow one.
+        let may_repair = matches!(operation, Operation::Jump { has_lost_writes: true, .. });
+        let is_own = self.has_appended_new_epoch();
+        self.starts.applied_rise = Some(to).filter(|_| !may_repair && !is_own);
     }
 
     /// Returns true if a rise was postponed or too short.
