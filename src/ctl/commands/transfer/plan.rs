@@ -12,6 +12,11 @@ use quorumd_client::{
 use super::keys::{Skip, shown};
 use super::source::Source;
 
+/// The size in bytes of the JSON around the lists of a transaction.
+const ENVELOPE_BYTES: usize = r#"{"if":[],"then":[]}"#.len();
+/// Maximum size in bytes of the changes in a request. It leaves room for an empty `else`.
+pub(super) const BATCH_BYTES_MAX: usize = limits::REQUEST_BYTES_MAX - 2 * ENVELOPE_BYTES;
+
 /// What happens to stored keys that the source lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Extra {
@@ -109,11 +114,11 @@ impl Plan {
                 let key = shown(key);
                 return Err(format!("{key} has changed at revision {revision}, after {reviewed}"));
             }
-            // A deleted key can vanish from the history without a trace.
-            if old.is_none() && diff.compacted {
+            // Compaction retains a deletion, until newer ones displace it.
+            if old.is_none() && diff.evicted {
                 let key = shown(key);
                 return Err(format!(
-                    "revision {reviewed} is compacted, so {key} may have been deleted since"
+                    "the history after {reviewed} is incomplete, so {key} may have been deleted"
                 ));
             }
         }
@@ -173,7 +178,7 @@ pub(super) fn has_revision(key: &Bytes, mod_revision: u64) -> Compare {
 /// Returns an upper bound of the bytes that a change takes in a request.
 pub(super) fn request_bytes(change: &Change) -> usize {
     let alone = transaction(std::slice::from_ref(change), |_| u64::MAX);
-    serde_json::to_vec(&alone).map_or(0, |json| json.len())
+    serde_json::to_vec(&alone).map_or(0, |json| json.len() - ENVELOPE_BYTES + ",,".len())
 }
 
 /// Divides changes into the fewest batches that fit the default size of a request. A change that
@@ -184,7 +189,7 @@ pub(super) fn batches(mut changes: &[Change], operations_max: usize) -> Vec<&[Ch
         let mut bytes = 0;
         let fits = |change: &&Change| {
             bytes += request_bytes(change);
-            bytes <= limits::REQUEST_BYTES_MAX
+            bytes <= BATCH_BYTES_MAX
         };
         let count = changes.iter().take(operations_max).take_while(fits).count();
         let (batch, rest) = changes.split_at(count.max(1));

@@ -323,7 +323,8 @@ fn no_beginning_of_a_valid_file_is_refused() {
     let listed = r#"{"key":"a","value":"],\"","mod_revision":3,"lease":null}"#;
     let other = listed.replace("\"a\"", "\"b\"");
     let yaml = "%YAML 1.2\n---\nd: &d\n  x: 1\ne:\n  <<:\n  -\n    y: 2\n  - *d\n? long\n  name\n\
-        : \"one\n\n  two\n  three\n  four\"\nf: [1,\n  2,\n  3]\ng: |\n  a: b: c\nh: !!binary\n  /wA=\n";
+        : \"one\n\n  two\n  three\n  four\"\nf: [1,\n  2,\n  3]\n\
+        g: |\n  a: b: c\nh: !!binary\n  /wA=\n";
     for (name, text) in [
         ("-", r#"{"a": -1.5e3, "b": {"c": [1, {"d": "\ud83d\ude00"}], "e": {"$base64": "/wA="}}}"#),
         ("-", r#"{"count": 1, "header": {"revision": 1}, "kvs": [{"key": "YQ==", "value": ""}]}"#),
@@ -365,6 +366,16 @@ fn a_wrong_file_is_refused_by_its_beginning() {
         let error = check_beginning(name, &(start.to_owned() + &line.repeat(20))).expect_err(line);
         assert!(error.contains(cause), "{line}: {error}");
     }
+}
+
+#[test]
+fn a_new_key_counts_as_reviewed_unless_its_deletion_may_be_lost() {
+    let plan = Plan::new(&read("", "new: 1").unwrap(), &[], 9, Extra::Keep).unwrap();
+    let mut diff = quorumd_client::messages::DiffAnswer::default();
+    (diff.revision, diff.compacted) = (9, true);
+    assert_eq!(plan.check_reviewed(7, &diff), Ok(()));
+    diff.evicted = true;
+    assert!(plan.check_reviewed(7, &diff).unwrap_err().contains("may have been deleted"));
 }
 
 #[test]

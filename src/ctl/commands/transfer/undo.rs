@@ -2,12 +2,12 @@
 //!
 //! The whole plan is read before the first write, because the writes can cause a compaction.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorumd_base::{is_activity_record, is_reserved, limits};
 use quorumd_client::messages::{ChangedKey, DiffAnswer, PrefixChange};
-use quorumd_client::{Client, KeyChange, KeyChangeKind, LogOptions};
+use quorumd_client::{Client, Code, KeyChange, KeyChangeKind, LogOptions};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::terminal::print_note;
 use serde::Serialize;
@@ -15,7 +15,7 @@ use serde::Serialize;
 pub(crate) use super::apply::Parts;
 use super::apply::{RETRY_FOR, apply, operations_max};
 use super::keys::{Skip, reserved, shown};
-use super::plan::{Change, Plan, request_bytes};
+use super::plan::{BATCH_BYTES_MAX, Change, Plan, request_bytes};
 use super::report::{self, Outcome, Report};
 use crate::hints::hint_at_glob;
 use crate::session::Session;
@@ -107,12 +107,14 @@ impl UndoPrefix {
 
 /// Refuses to revert only the end of a deletion or import that took several revisions.
 async fn check_not_a_part(client: &Client, prefix: &[u8], series: &Series) -> Result<(), Failure> {
-    let Some((last, previous)) = series.last_two_sizes() else { return Ok(()) };
+    let Some(previous) = series.previous.filter(|it| *it >= series.first) else { return Ok(()) };
+    let previous = request_sizes(client, prefix, previous).await?;
+    let largest = request_sizes(client, prefix, series.last).await?.into_iter().max();
     // The parts of an older daemon may still be in the history.
-    let is_full = previous.changes >= limits::ENTRY_CHANGES_MAX
-        || previous.changes == limits::TXN_OPERATIONS_MAX
-        || previous.bytes + last.largest_bytes > limits::REQUEST_BYTES_MAX
-        || previous.changes == operations_max(client, prefix).await?;
+    let is_full = previous.len() >= limits::ENTRY_CHANGES_MAX
+        || previous.len() == limits::TXN_OPERATIONS_MAX
+        || previous.iter().chain(&largest).sum::<usize>() > BATCH_BYTES_MAX
+        || previous.len() == operations_max(client, prefix).await?;
     if !is_full {
         return Ok(());
     }
@@ -122,6 +124,31 @@ async fn check_not_a_part(client: &Client, prefix: &[u8], series: &Series) -> Re
         series.last - 1
     );
     Err(Failure::new(CONDITION_FAILED, message))
+}
+
+/// Returns the bytes that each change of a revision takes in a request. The command may have had a
+/// wider prefix than the undo, so this looks at the widest folder that the caller may read.
+async fn request_sizes(
+    client: &Client,
+    prefix: &[u8],
+    revision: u64,
+) -> Result<Vec<usize>, Failure> {
+    let limit = Some(limits::ENTRY_CHANGES_MAX as u64);
+    let options = LogOptions { limit, revision: Some(revision), ..LogOptions::default() };
+    let mut folders = prefix.split_inclusive(|byte| *byte == b'/');
+    let mut end = 0;
+    let page = loop {
+        match client.log_prefix(&prefix[..end], &Bytes::new(), &options).await {
+            Err(error) if error.code() == Some(Code::Forbidden) && end < prefix.len() => {
+                end += folders.next().map_or(0, <[u8]>::len);
+            }
+            page => break page.map_err(Failure::of_read)?,
+        }
+    };
+    let size = |PrefixChange { key, change, .. }| {
+        request_bytes(&Change { key, old: None, new: change.value, revision: 0 })
+    };
+    Ok(page.changes.into_iter().filter(|it| it.change.revision == revision).map(size).collect())
 }
 
 /// Refuses a prefix without keys, unless the history shows that it has had some.
@@ -245,26 +272,8 @@ struct Series {
     may_begin_earlier: bool,
     /// True if the log has no other changes.
     is_whole_log: bool,
-    /// The sizes of the revisions that fit, and perhaps of one before `first`.
-    sizes: BTreeMap<u64, Size>,
-}
-
-/// How much of a transaction the changes of one revision take.
-#[derive(Clone, Copy, Default)]
-struct Size {
-    changes: usize,
-    bytes: usize,
-    largest_bytes: usize,
-}
-
-impl Size {
-    fn add(&mut self, key: &Bytes, change: &KeyChange) {
-        let new = change.value.clone();
-        let bytes = request_bytes(&Change { key: key.clone(), old: None, new, revision: 0 });
-        self.changes += 1;
-        self.bytes += bytes;
-        self.largest_bytes = self.largest_bytes.max(bytes);
-    }
+    /// The author's revision before `last`. It belongs to the series unless it precedes `first`.
+    previous: Option<u64>,
 }
 
 impl Series {
@@ -277,14 +286,8 @@ impl Series {
             keys: BTreeSet::new(),
             may_begin_earlier: false,
             is_whole_log: false,
-            sizes: BTreeMap::new(),
+            previous: None,
         }
-    }
-
-    /// Returns the sizes of the last revision and of the one before it, if the series has both.
-    fn last_two_sizes(&self) -> Option<(Size, Size)> {
-        let mut sizes = self.sizes.range(self.first..).rev().map(|(_, size)| *size);
-        sizes.next().zip(sizes.next())
     }
 
     /// Takes the next older change. Returns false if the series began after that change.
@@ -304,7 +307,7 @@ impl Series {
         let deletes_first = change.revision < self.oldest.revision
             && change.value.is_none()
             && self.oldest.value.is_some();
-        self.sizes.entry(change.revision).or_default().add(&key, &change);
+        self.previous = self.previous.or((change.revision < self.last).then_some(change.revision));
         self.oldest = change;
         !deletes_first && self.keys.insert(key)
     }

@@ -208,15 +208,40 @@ fn of_two_simultaneous_conditional_imports_only_one_succeeds() {
 }
 
 #[test]
-fn a_conditional_import_does_not_bring_back_a_forgotten_key() {
+fn a_compaction_neither_stops_a_conditional_import_nor_hides_a_deletion() {
     let app = Pipeline::start();
-    app.write("leaked: 1\n");
-    app.run("import");
+    let compact = || {
+        app.run("put other 1");
+        let revision = get(app.cluster.socket(0), "/v1/log/any").json()["revision"].to_string();
+        expect_success(&app.cluster.nodes[0].admin_socket(), &["compact", &revision]);
+    };
+    app.write("new: 1\n");
     let reviewed = app.review();
-    app.run("delete app/leaked");
-    app.run("put other 1");
-    expect_success(&app.cluster.nodes[0].admin_socket(), &["forget", "--prefix", "app/"]);
-    assert!(app.refused(&reviewed, 4).contains("may have been deleted"));
+    compact();
+    app.run(&reviewed);
+
+    let reviewed = app.review();
+    app.run("delete app/new");
+    compact();
+    assert!(app.refused(&reviewed, 4).contains("app/new"));
+}
+
+#[test]
+fn an_undo_of_a_subfolder_notices_the_parts_of_a_wider_deletion() {
+    let app = Pipeline::start();
+    let keys = |folder, count| (0..count).map(move |key| format!("{folder}/{key}: up\n"));
+    app.write(&keys("a", 700).chain(keys("db", 500)).collect::<String>());
+    app.run("import");
+    app.run("delete --prefix app/");
+    let refusal = app.refused("undo --prefix app/db/", 4);
+    let to = refusal.split("--to ").nth(1).unwrap().split(' ').next().unwrap();
+    app.run(&format!("undo --prefix app/db/ --to {to}"));
+    assert_eq!(app.count("up"), 500);
+
+    // Two small deletions are two commands.
+    app.run("delete --prefix app/db/1");
+    app.run("delete --prefix app/db/2");
+    assert!(app.run("undo --prefix app/db/").contains("created 111,"));
 }
 
 #[test]
