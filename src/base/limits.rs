@@ -177,6 +177,9 @@ pub const RESTORE_IDLE_MILLIS_MAX: u64 = 5 * 60 * 1_000;
 /// last entry copies these keys, and must not take longer than an election timeout. Must be equal
 /// on all replicas.
 pub const RESTORE_LEASED_KEYS_MAX: usize = 100_000;
+/// The history before older rises is compacted, and then their gaps are forgotten. Must be equal on
+/// all replicas.
+pub const RISES_KEPT: usize = 1_000;
 /// Maximum number of keys in one block of a backup. One entry of the log restores them, which takes
 /// some milliseconds.
 pub const BACKUP_BLOCK_KEYS_MAX: usize = 4_096;

@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use quorumd_supervisor::exit::{Failure, USAGE};
+use quorumd_supervisor::exit::{FAILED, Failure, USAGE};
 use quorumd_support::os::sync_name;
 use tempfile::NamedTempFile;
 
@@ -27,23 +27,13 @@ pub(crate) fn write(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
 
 /// Refuses a name that cannot be written, before a command that also accepts `-` does any work.
 pub(crate) fn check_name(path: &Path) -> Result<(), Failure> {
-    let Some(obstacle) = fs::symlink_metadata(path).ok().as_ref().and_then(obstacle) else {
-        return Ok(());
-    };
-    let advice = "name a regular file, or \"-\" for standard output";
-    Err(Failure::new(USAGE, format!("{} is {obstacle}: {advice}", path.display())))
-}
-
-/// Says what a file is, unless it is a regular one.
-fn obstacle(file: &Metadata) -> Option<&'static str> {
-    match file.file_type() {
-        kind if kind.is_file() => None,
-        kind if kind.is_dir() => Some("a directory"),
-        kind if kind.is_symlink() => Some("a symbolic link"),
-        kind if kind.is_fifo() => Some("a pipe"),
-        kind if kind.is_socket() => Some("a socket"),
-        _ => Some("a device"),
-    }
+    replaceable(path).map(drop).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidInput => {
+            let advice = "name one, or \"-\" for standard output";
+            Failure::new(USAGE, format!("{}: {error}: {advice}", path.display()))
+        }
+        _ => Failure::new(FAILED, format!("{}: {error}", path.display())),
+    })
 }
 
 /// Returns the file that has this name now. Fails if it must not be replaced.
@@ -52,10 +42,15 @@ pub(crate) fn replaceable(path: &Path) -> io::Result<Option<Metadata>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         old => old?,
     };
-    match obstacle(&old) {
-        Some(obstacle) => Err(io::Error::other(format!("it is {obstacle}, and no regular file"))),
-        None => Ok(Some(old)),
-    }
+    let kind = match old.file_type() {
+        kind if kind.is_file() => return Ok(Some(old)),
+        kind if kind.is_dir() => "a directory",
+        kind if kind.is_symlink() => "a symbolic link",
+        kind if kind.is_fifo() => "a pipe",
+        kind if kind.is_socket() => "a socket",
+        _ => "a device",
+    };
+    Err(io::Error::new(io::ErrorKind::InvalidInput, format!("it is {kind}, not a regular file")))
 }
 
 /// The new content of a file. Dropping it leaves the file as it was.
@@ -70,31 +65,29 @@ impl OutputFile {
         Ok(Self { path: path.to_owned(), temporary })
     }
 
-    /// Gives the content its name, so that it survives a power failure.
+    /// Gives the content its name, so that it survives a power failure. The owner of the old file
+    /// keeps the new one, except where any user may have planted the old one.
     pub(crate) fn commit(self) -> io::Result<()> {
-        let path = self.path.clone();
-        self.temporary.as_file().sync_all()?;
-        self.rename()?;
+        let Self { path, temporary } = self;
+        temporary.as_file().sync_all()?;
+        let is_shared = fs::metadata(directory(&path))?.mode() & 0o002 != 0;
+        if let Some(old) = replaceable(&path)?.filter(|_| !is_shared) {
+            // Only root can change owners. Everybody else owns both files already.
+            let _ = fchown(temporary.as_file(), Some(old.uid()), Some(old.gid()));
+        }
+        temporary.persist(&path)?;
         sync_name(&path)
     }
 
     /// Like [`commit`](Self::commit), for one of thousands of files. It waits for the disk only if
-    /// a power failure could otherwise destroy an earlier file.
+    /// a power failure could otherwise destroy an earlier file. The file stays ours, because
+    /// another user may have planted its whole directory.
     pub(crate) fn commit_one_of_many(self) -> io::Result<()> {
-        if self.path.exists() {
+        if replaceable(&self.path)?.is_some() {
             self.temporary.as_file().sync_all()?;
         }
-        self.rename()
-    }
-
-    fn rename(self) -> io::Result<()> {
-        // Where all users can create files, any of them may have planted the old one.
-        let is_shared = fs::metadata(directory(&self.path))?.mode() & 0o002 != 0;
-        if let Some(old) = replaceable(&self.path)?.filter(|_| !is_shared) {
-            // Only root can change owners. Everybody else owns both files already.
-            let _ = fchown(self.temporary.as_file(), Some(old.uid()), Some(old.gid()));
-        }
-        self.temporary.persist(&self.path).map(drop).map_err(|failed| failed.error)
+        self.temporary.persist(&self.path)?;
+        Ok(())
     }
 }
 
@@ -114,7 +107,7 @@ fn directory(path: &Path) -> &Path {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::symlink;
+    use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
 
     use super::*;
 
@@ -135,6 +128,29 @@ mod tests {
         assert_eq!(fs::read(&path).unwrap(), b"second");
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
         assert_eq!(fs::read_dir(&directory).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_file_that_may_be_planted_gives_its_group_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        fs::write(&path, "").unwrap();
+        let own = fs::metadata(&path).unwrap().gid();
+        let groups = rustix::process::getgroups().unwrap();
+        let other = groups.iter().map(|it| it.as_raw()).find(|it| *it != own).unwrap_or(own + 1);
+        // This takes root, or a user with a second group.
+        let plant = || chown(&path, None, Some(other)).is_ok();
+        let group_after = |commit: fn(OutputFile) -> io::Result<()>| {
+            commit(OutputFile::create(&path).unwrap()).unwrap();
+            fs::metadata(&path).unwrap().gid()
+        };
+
+        let kept = if plant() { other } else { own };
+        assert_eq!(group_after(OutputFile::commit), kept);
+        assert_eq!(group_after(OutputFile::commit_one_of_many), own);
+        plant();
+        fs::set_permissions(&directory, fs::Permissions::from_mode(0o1777)).unwrap();
+        assert_eq!(group_after(OutputFile::commit), own);
     }
 
     #[test]

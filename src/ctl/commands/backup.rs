@@ -23,7 +23,7 @@ use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader}
 use quorumd_supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
 use quorumd_supervisor::signals::{Signals, ends_waiting, status_of};
 use quorumd_support::os::{make_stdout_private, time_text};
-use quorumd_support::terminal::escaped;
+use quorumd_support::terminal::{escaped, print_note};
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::mpsc;
@@ -241,6 +241,10 @@ impl Restore {
             bootstrap::prepare_restore(&session.client, self.timeout).await?;
         }
         let (response, uploaded) = upload(session, source, &self.file).await?;
+        if uploaded.is_none() && (is_empty || !status.ready) {
+            print_note("a backup from before format 10 has no pauses and drains: set them again");
+        }
+        let uploaded = uploaded.unwrap_or_default();
         let exclusions = Exclusions::after_restore(&session.client, &uploaded).await;
         let text = format!(
             "restored {}, revision {}, epoch {}{}",
@@ -292,12 +296,13 @@ fn confirm(existing: Option<&StatusAnswer>, summary: &Summary) -> Result<(), Fai
     ask_to_continue()
 }
 
-/// Restores a backup. Returns the response, and the backup's pauses and drains.
+/// Restores a backup. Returns the response, and the backup's pauses and drains if its version has
+/// them.
 async fn upload(
     session: &Session,
     mut source: Source,
     file: &Path,
-) -> Result<(RestoreAnswer, Exclusions), Failure> {
+) -> Result<(RestoreAnswer, Option<Exclusions>), Failure> {
     let (sender, chunks) = mpsc::channel(2);
     let progress = &Progress::start("restoring");
     let send = async move {
@@ -318,10 +323,10 @@ async fn upload(
     tokio::pin!(restored, send);
     tokio::select! {
         // The daemon succeeds only after the upload has ended, so this is an error in practice.
-        response = &mut restored => Ok((response?, Exclusions::default())),
+        response = &mut restored => Ok((response?, None)),
         sent = &mut send => {
-            let exclusions = sent?.exclusions;
-            Ok((restored.await?, exclusions))
+            let Summary { exclusions, header, .. } = sent?;
+            Ok((restored.await?, (!header.history.is_empty()).then_some(exclusions)))
         }
     }
 }

@@ -8,13 +8,10 @@
 //! - The epoch stays, and holders keep their tokens. Waiters get new ones (`queue/requeue.rs`).
 //! - A watch crosses the gap, unless it has seen a revision within the gap.
 
+use quorumd_base::limits::RISES_KEPT;
 use quorumd_base::{Revision, mutant};
 
 use super::{Gap, Outcome, QueryError, StateMachine};
-
-/// The history before older rises is compacted, and then their gaps are forgotten. Must be equal on
-/// all replicas.
-pub(super) const RISES_KEPT: usize = 1_000;
 
 impl StateMachine {
     /// Applies `Operation::Rise`.

@@ -15,7 +15,7 @@ use super::WireError;
 use super::codec::{Value, message, one_of};
 use super::frame::{HEAD_BYTES, read_frame, write_frame};
 use super::values::Fixed;
-use crate::state::BackupRecord;
+use crate::state::{BackupRecord, EpochStart};
 
 const MAGIC: &[u8; 22] = b"quorumd backup format ";
 /// The version of a backup that has its history and exclusions. With a version of its own, an older
@@ -81,6 +81,11 @@ pub struct BackupHeader {
 impl BackupHeader {
     /// Maximum length of [`history`](Self::history), with which a header ends within 512 bytes.
     pub const HISTORY_MAX: usize = 6;
+
+    /// Returns the revision that a rise after this backup reaches, if the clocks are right.
+    pub fn next_rise(&self) -> Revision {
+        EpochStart::revision_at(self.wall)
+    }
 
     fn version(&self) -> u32 {
         match self.cluster_id {

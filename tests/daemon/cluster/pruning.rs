@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::process::Command;
 
-use quorumd::engine::wire::FORMAT;
+use quorumd::engine::wire::{BOLT_MAGIC, FORMAT};
 use tempfile::TempDir;
 
 use crate::manual::pods::job_command;
@@ -165,6 +165,22 @@ fn a_fixed_name_is_replaced_only_by_a_backup_of_the_same_cluster() {
         let good = fs::read(&file).unwrap();
         assert!(expect_ctl(empty.socket(0), 4, &save).contains("another cluster"));
         assert_eq!(fs::read(&file).unwrap(), good);
+    }
+}
+
+#[test]
+fn a_fixed_name_keeps_a_backup_of_a_later_version_and_a_snapshot_for_etcd() {
+    let (cluster, directory) = (single(FORMAT), test_directory());
+    let file = directory.path().join("today.backup");
+    let mut snapshot = vec![0; 4_096];
+    snapshot[16..20].copy_from_slice(&BOLT_MAGIC.to_le_bytes());
+    snapshot[56] = 3;
+
+    let later = b"quorumd backup format \x63\0\0\0";
+    for (content, status) in [(&later[..], 4), (&snapshot, 4), (b"any text", 0), (b"", 0)] {
+        fs::write(&file, content).unwrap();
+        expect_ctl(cluster.socket(0), status, &format!("backup save {}", file.display()));
+        assert_eq!(fs::read(&file).unwrap() == content, status == 4);
     }
 }
 

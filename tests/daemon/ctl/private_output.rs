@@ -80,11 +80,12 @@ fn only_a_regular_file_is_replaced_and_no_other_file_is_touched() {
     let at = |name: &str| directory.path().join(name);
     fs::write(at("file.json.new"), "precious").unwrap();
     symlink("file.json.new", at("link.json")).unwrap();
+    symlink(".", at("folder.json")).unwrap();
     symlink("missing", at("dangling.json")).unwrap();
     assert!(Command::new("mkfifo").arg(at("pipe.json")).status().unwrap().success());
 
     for command in ["backup save", "export db/", "debug"] {
-        for name in ["link.json", "dangling.json", "pipe.json"] {
+        for name in ["link.json", "dangling.json", "folder.json", "pipe.json"] {
             let said = expect_ctl(&node.socket, 2, &format!("{command} {}", at(name).display()));
             assert!(said.contains("\"-\" for standard output"), "{said}");
             assert!(!fs::symlink_metadata(at(name)).unwrap().is_file(), "{command} {name}");
@@ -94,7 +95,8 @@ fn only_a_regular_file_is_replaced_and_no_other_file_is_touched() {
     }
 
     assert_eq!(fs::read(at("file.json.new")).unwrap(), b"precious");
-    let expected = ["dangling.json", "file.json", "file.json.new", "link.json", "pipe.json"];
+    let expected =
+        ["dangling.json", "file.json", "file.json.new", "folder.json", "link.json", "pipe.json"];
     assert_eq!(names(directory.path()), expected);
 }
 

@@ -6,14 +6,10 @@
 //! answer this even after the cluster has forgotten its gaps. The cluster knows more restarts than
 //! fit into a header, and also knows them for older files. In any doubt, the answer is no.
 
+use quorumd_base::limits::RISES_KEPT;
 use quorumd_client::Client;
 use quorumd_client::messages::JumpsAnswer;
 use quorumd_engine::wire::BackupHeader;
-
-/// The cluster forgets the rises before this many.
-const RISES_KEPT: usize = 1_000;
-/// A rise continues at the microseconds since this time, which is the beginning of 2026.
-const REVISIONS_SINCE_MS: u64 = 1_767_225_600_000;
 
 /// The history of the running cluster. The default has no backup.
 #[derive(Debug, Default)]
@@ -68,6 +64,6 @@ pub(super) fn descends(later: &BackupHeader, earlier: &BackupHeader, current: &C
     }
 
     // Format 8 has neither ids nor rises. In format 9, a rise would have passed the earlier time.
-    let clock = earlier.wall.0.saturating_sub(REVISIONS_SINCE_MS).saturating_mul(1_000);
-    later.epoch == earlier.epoch && (later.cluster_id.is_none() || later.revision.get() < clock)
+    later.epoch == earlier.epoch
+        && (later.cluster_id.is_none() || later.revision < earlier.next_rise())
 }

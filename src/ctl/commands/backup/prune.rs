@@ -9,7 +9,7 @@ use std::path::Path;
 
 use clap::Args;
 use quorumd_client::Client;
-use quorumd_engine::wire::BackupHeader;
+use quorumd_engine::wire::{BackupError, BackupHeader, BackupReader};
 use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, USAGE};
 use quorumd_support::terminal::print_note;
 
@@ -53,13 +53,17 @@ pub(super) async fn check_replacement(
     path: &Path,
     new: &BackupHeader,
 ) -> Result<(), Failure> {
-    let Head::Backup(old) = read_head(path).map_err(|error| failed(path, &error))? else {
-        return Ok(());
-    };
-    let reason = match retention::loss(&old, new, &Current::read(client).await) {
-        None => return Ok(()),
-        Some(Loss::OtherCluster | Loss::UnknownCluster) => "be the last backup of another cluster",
-        Some(Loss::Undone) => "have writes that a restore or a rollback has undone",
+    let head = read_beginning(path).map_err(|error| failed(path, &error))?;
+    let reason = match Head::of(&head) {
+        Head::Backup(old) => match retention::loss(&old, new, &Current::read(client).await) {
+            None => return Ok(()),
+            Some(Loss::Undone) => "have writes that a restore or a rollback has undone",
+            Some(_) => "be the last backup of another cluster",
+        },
+        Head::Unknown if begins_like_backup(&head) => {
+            "be a backup of any cluster, which a later version or etcdctl has saved"
+        }
+        Head::Empty | Head::Unknown => return Ok(()),
     };
     let advice = "move or delete it, or choose another name";
     let why = format!("{} may {reason}, so it stays: {advice}", path.display());
@@ -75,16 +79,26 @@ fn read_directory(directory: &Path) -> io::Result<Files> {
             && is_backup_name(&name)
             && entry.file_type().is_ok_and(|kind| kind.is_file())
         {
-            files.insert(name, read_head(&entry.path()).unwrap_or(Head::Unknown));
+            files.insert(
+                name,
+                read_beginning(&entry.path()).map_or(Head::Unknown, |it| Head::of(&it)),
+            );
         }
     }
     Ok(files)
 }
 
-fn read_head(path: &Path) -> io::Result<Head> {
+fn read_beginning(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(HEAD_BYTES);
     File::open(path)?.take(HEAD_BYTES as u64).read_to_end(&mut bytes)?;
-    Ok(Head::of(&bytes))
+    Ok(bytes)
+}
+
+/// Returns true for the beginning of a backup in any version, or of a snapshot for etcd.
+fn begins_like_backup(bytes: &[u8]) -> bool {
+    let mut reader = BackupReader::default();
+    reader.add(bytes);
+    reader.next_block().and_then(|_| reader.finish()) != Err(BackupError::Foreign)
 }
 
 /// Reads each file's name, its first bytes in hexadecimal and a semicolon from standard input.

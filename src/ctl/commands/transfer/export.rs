@@ -77,7 +77,9 @@ fn destination(path: &Path, output: Output) -> Result<Destination, Failure> {
     match path.as_os_str().as_bytes() {
         b"-" if output == Output::Yaml => Ok(Destination::Stdout(Syntax::Yaml)),
         b"-" => Ok(Destination::Stdout(Syntax::Json)),
-        name if name.ends_with(b"/") || path.is_dir() => Ok(Destination::Directory),
+        name if name.ends_with(b"/") || (path.is_dir() && !path.is_symlink()) => {
+            Ok(Destination::Directory)
+        }
         name => {
             output_file::check_name(path)?;
             Syntax::of_path(path).map(Destination::File).ok_or_else(|| {

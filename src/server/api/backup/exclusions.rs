@@ -24,7 +24,7 @@ pub(super) fn at(
     });
 
     let (mut drained, _) = drained(machine, revision)?;
-    remove_split_block(&mut drained);
+    remove_split_block(&mut drained, |_| false);
     let drains = drained.hosts.into_iter();
     let drains =
         drains.map(|(host, since)| BackupExclusion::Drain { host, since: WallMillis(since) });

@@ -30,7 +30,7 @@ use quorumd_support::os::{millis_since_1970, random_u64};
 use crate::api::context::Context;
 use crate::api::context::page::{count_keys, read_page};
 use crate::api::rights::restore_wait;
-use crate::enroll::end_split_block;
+use crate::enroll::{end_split_block, split_block};
 use crate::host::RequiredRight;
 use crate::node::{Clock, Consistency};
 use crate::sidecar::http::body::RequestBody;
@@ -319,10 +319,12 @@ impl Upload {
         self.add_exclusions(timeout).await
     }
 
-    /// Keeps a pause or a drain for a cluster that waits for this backup. The operators of a
-    /// running cluster know better than a backup what may run.
+    /// Keeps a pause or a drain for a cluster that serves nothing until this restore. The operators
+    /// of a running cluster know better than a backup what may run.
     fn keep(&mut self, exclusion: BackupExclusion) -> Result<(), ApiError> {
-        if !self.context.node.view().machine.awaits_restore() {
+        let node = &self.context.node;
+        let awaits_restore = node.view().machine.awaits_restore();
+        if !awaits_restore && split_block(node).is_none() {
             return Ok(());
         }
         self.exclusion_bytes += size_of::<BackupExclusion>()

@@ -167,9 +167,7 @@ pub(crate) async fn end_split_block(
         if record.split.is_none() && node.first_epoch().is_none() {
             return;
         }
-        let hosts = record.hosts.clone();
-        remove_split_block(&mut record);
-        record.hosts.extend(hosts.into_iter().filter(|(host, _)| stays_drained(host)));
+        remove_split_block(&mut record, &stays_drained);
 
         let change = Change::default().only_if(DRAINED_KEY, revision).put(DRAINED_KEY, &record);
         match change.submit_within(node, timeout).await {
@@ -181,10 +179,10 @@ pub(crate) async fn end_split_block(
     }
 }
 
-/// Takes the block out of a record, with the drain that belongs to it.
-pub(crate) fn remove_split_block(record: &mut Drained) {
+/// Takes the block out of a record, with the drain that belongs to it unless that `stays`.
+pub(crate) fn remove_split_block(record: &mut Drained, stays: impl Fn(&str) -> bool) {
     if let Some(reason) = record.split.take() {
-        record.hosts.retain(|host, _| !reason.ends_with(&undrain(host)));
+        record.hosts.retain(|host, _| stays(host) || !reason.ends_with(&undrain(host)));
     }
 }
 

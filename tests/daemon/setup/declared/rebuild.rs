@@ -202,6 +202,32 @@ fn a_backup_has_no_block_and_the_end_of_a_block_lifts_no_drain_of_the_backup() {
     assert_eq!(record, r#"{"hosts":{"other":2,"q1":1}}"#);
 }
 
+#[test]
+fn a_blocked_cluster_starts_from_the_backup_that_ends_its_block() {
+    let mut fleet = Fleet::start(1);
+    ctl(&fleet.voters[0], "pause web --allow-unknown");
+    let backup = fleet.save_and_lose_all();
+    fleet.run_all();
+    block(&fleet.voters[0]);
+
+    restore(&fleet.voters[0], &backup).expect(200);
+    fleet.voters[0].get("/v1/kv/_paused/web").expect(200);
+}
+
+#[test]
+fn a_rebuild_says_that_an_older_backup_has_no_pauses() {
+    let mut fleet = Fleet::prepare(1);
+    fleet.voters[0].format = 9;
+    fleet.run_all();
+    let file = fleet.file("backup");
+    fs::write(&file, fleet.save_and_lose_all()).unwrap();
+    fleet.run_to(0, "restore");
+    expect_wait(&fleet.voters[0]);
+
+    let restore = format!("backup restore --yes {}", file.display());
+    assert!(ctl(&fleet.voters[0], &restore).contains("has no pauses and drains: set them again"));
+}
+
 fn ask_etcd(port: &Port, line: &str, body: &str) -> Answer {
     let mut stream = TcpStream::connect(port.address).unwrap();
     let head = format!("{line} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", body.len());
