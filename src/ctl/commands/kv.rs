@@ -232,10 +232,12 @@ pub(crate) struct Delete {
     /// Delete all keys that begin with this prefix
     #[arg(long, conflicts_with_all = ["if_lock", "if_election", "if_token"])]
     prefix: Option<OsString>,
-    /// Confirm a prefix that is empty, or that matches a folder and other keys, as "app" does with
-    /// app/limit and apple
+    /// Confirm that an empty prefix means every key
     #[arg(long, conflicts_with = "key")]
     all: bool,
+    /// Confirm a prefix that matches a folder and other keys, as "app" matches app/limit and apple
+    #[arg(long, conflicts_with = "key")]
+    with_neighbours: bool,
     /// Delete the key only if it was last modified at this revision
     #[arg(long, value_name = "REVISION", conflicts_with = "prefix")]
     if_revision: Option<u64>,
@@ -262,7 +264,7 @@ impl Delete {
             }
             (None, Some(prefix)) if prefix.is_empty() => session.client.delete_all(&write).await?,
             (None, _) => {
-                if !self.all {
+                if !self.with_neighbours {
                     refuse_neighbours(&session.client, &name, &mut write).await?;
                 }
                 session.client.delete_prefix(&name, &write).await?

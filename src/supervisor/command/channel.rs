@@ -13,8 +13,8 @@
 //! - The end of the stream means that `quorumctl` has ended.
 //!
 //! The guard responds only with notes for people, one in each line. The note [`NOT_STARTED`] also
-//! proves that the command has never run, and [`HANDLED_SIGINT`] that SIGINT has not killed it,
-//! which no exit status can.
+//! proves that the command has never run, and [`HANDLED_SIGINT`] that it has exited by itself
+//! after SIGINT, which no exit status can.
 //!
 //! A `quorumctl` that has waited during an upgrade starts the guard of the new version, so messages
 //! keep their form, and unknown ones are ignored.
@@ -46,7 +46,7 @@ const NOTES_BYTES_MAX: usize = 4 * 1024;
 
 /// The only note of a guard whose command was never executed.
 pub(super) const NOT_STARTED: &str = "the command was not started";
-/// The last note of a guard whose command got SIGINT, and has ended in another way.
+/// The last note of a guard whose command got SIGINT, and has then exited by itself.
 pub(super) const HANDLED_SIGINT: &str = "the command has handled SIGINT";
 
 /// The end of the socket pair that `quorumctl` has.
@@ -135,7 +135,7 @@ impl GuardSender {
         self.send("terminating\n");
     }
 
-    /// Returns the newest note of the guard, or `None` if the guard has ended. This future may be
+    /// Returns the newest note of the guard, or `None` if the guard is ending. This future may be
     /// dropped at any time.
     pub(crate) async fn next_note(&self) -> Option<String> {
         let socket = tokio::net::UnixStream::from_std(self.stream.try_clone().ok()?).ok()?;
@@ -161,7 +161,10 @@ impl GuardSender {
         let note = String::from_utf8_lossy(&bytes[..read]).lines().last().map(str::to_owned);
         match note.as_deref() {
             Some(NOT_STARTED) => self.was_not_started.set(true),
-            Some(HANDLED_SIGINT) => self.has_handled_sigint.set(true),
+            Some(HANDLED_SIGINT) => {
+                self.has_handled_sigint.set(true);
+                return Ok(None);
+            }
             _ => {}
         }
         Ok(note)

@@ -29,7 +29,6 @@ use crate::exit::{CANNOT_RUN, Failure, HOLD_LOST};
 use crate::machine::{Action, Cause, Event, Supervisor};
 use crate::reporter::Reporter;
 use crate::runner::{Runner, Work, reached, revoke};
-use crate::signals::status_of;
 use crate::timing::{KILL_AGAIN_AFTER, WorkKind};
 
 /// Runs `__guard`: waits for the request to begin, and runs the command. Returns the exit status of
@@ -121,7 +120,7 @@ struct Guarded<'a> {
     reporter: &'a Reporter,
     /// True if `quorumctl` has sent SIGTERM before this guard took over.
     has_got_sigterm: bool,
-    /// True if the last SIGINT has reached the command while it ran, and has not killed it.
+    /// True if the last SIGINT has reached the command while it ran, and no signal has killed it.
     handles_sigint: bool,
     /// When to search for descendants and kill them. `None` until killing has begun.
     sweep_at: Option<BootInstant>,
@@ -211,7 +210,7 @@ impl Guarded<'_> {
             && let Some(ended) = reaped.ended.iter().find(|ended| ended.pid == pid)
         {
             self.command = CommandState::Ended(ended.status);
-            self.handles_sigint &= !(ended.killed && ended.status == status_of(Signal::INT));
+            self.handles_sigint &= !ended.killed;
         }
         if matches!(self.command, CommandState::Ended(_)) && !reaped.ended.is_empty() {
             self.leftovers.look();

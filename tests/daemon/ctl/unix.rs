@@ -18,14 +18,16 @@ fn single_node() -> Cluster {
 }
 
 #[test]
-fn a_prefix_that_matches_a_folder_and_other_keys_needs_all() {
+fn a_prefix_that_matches_a_folder_and_other_keys_needs_its_own_option() {
     let cluster = single_node();
     let run = |status, line: &str| expect_ctl(cluster.socket(0), status, line);
     for other in ["apple/password", "app", "app-old"] {
         run(0, "put app/limit 20");
         run(0, &format!("put {other} 1"));
         assert!(run(2, "delete --prefix app").contains("--prefix app/"), "{other}");
-        assert!(run(0, "delete --prefix app --all").starts_with("deleted 2,"), "{other}");
+        run(2, "delete --prefix app --all");
+        run(2, "delete --prefix= --with-neighbours");
+        assert!(run(0, "delete --prefix app --with-neighbours").starts_with("deleted 2,"));
     }
 
     for keys in [["app/a", "app/b"], ["app-1", "app-2"]] {
@@ -42,7 +44,7 @@ fn put_detaches_a_leased_key_only_on_purpose() {
     let lease = granted["lease"].as_str().unwrap();
     run(0, &format!("put workers/a old --lease {lease}"));
 
-    assert!(run(4, "put workers/a new").contains(&format!("--lease {lease}")));
+    assert!(run(2, "put workers/a new").contains(&format!("--lease {lease}")));
     assert_eq!(run(0, "get workers/a"), "old");
     run(0, &format!("put workers/a new --lease {lease}"));
     assert!(run(0, "get workers/a --meta").contains(&format!("lease: {lease}")));
@@ -66,6 +68,7 @@ fn sigint_ends_a_holder_or_waiter_after_its_release_unless_the_command_handles_i
 
     for (script, end) in [
         (": >started; exec sleep 600", by_sigint),
+        ("trap 'kill $$' INT; : >started; while :; do sleep 0.05; done", by_sigint),
         ("trap 'exit 130' INT; : >started; while :; do sleep 0.05; done", (Some(130), None)),
         ("trap 'exit 0' INT; : >started; while :; do sleep 0.05; done", (Some(0), None)),
     ] {

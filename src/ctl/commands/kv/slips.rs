@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorumd_client::messages::{AccessCheckRequest, AccessRight};
 use quorumd_client::{Client, Error, GetOptions, ListOptions, ReadOptions, WriteOptions};
-use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, USAGE};
+use quorumd_supervisor::exit::{Failure, USAGE};
 use quorumd_supervisor::retry::retry_unavailable;
 use quorumd_support::terminal::escaped;
 use tokio::time::timeout;
@@ -33,7 +33,8 @@ pub(super) async fn refuse_leased_key(
          permanent",
         escaped(key)
     );
-    Err(Failure::new(CONDITION_FAILED, message))
+    // Not the status of a failed condition, after which scripts try again.
+    Err(Failure::new(USAGE, message))
 }
 
 /// Fails if a prefix such as `app` matches both the folder `app/` and other keys.
@@ -60,7 +61,7 @@ pub(super) async fn refuse_neighbours(
     let prefix = escaped(prefix);
     let message = format!(
         "nothing was deleted: \"{prefix}\" matches the folder \"{prefix}/\" and {others} other \
-         key{}. Use `--prefix {prefix}/` for only the folder, or add --all to delete them all",
+         key{}. Use `--prefix {prefix}/` for only the folder, or add --with-neighbours",
         if others == 1 { "" } else { "s" }
     );
     Err(Failure::new(USAGE, message))
