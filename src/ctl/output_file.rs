@@ -6,9 +6,9 @@
 //! replaced. Writing through a link, a pipe or a device would give the content to whoever has
 //! planted it, and replacing one would break whatever relies on it.
 
-use std::fs::{self, Metadata};
+use std::fs::{self, File, Metadata};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, fchown};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use quorumd_supervisor::exit::{FAILED, Failure, USAGE};
@@ -61,7 +61,11 @@ pub(crate) struct OutputFile {
 
 impl OutputFile {
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
-        let temporary = tempfile::Builder::new().prefix(TEMPORARY).tempfile_in(directory(path))?;
+        // The errors of `tempfile_in` name the temporary file, which means nothing to the user.
+        let open =
+            |name: &Path| File::options().write(true).create_new(true).mode(0o600).open(name);
+        let temporary =
+            tempfile::Builder::new().prefix(TEMPORARY).make_in(directory(path), open)?;
         Ok(Self { path: path.to_owned(), temporary })
     }
 

@@ -129,6 +129,9 @@ impl Save {
         if self.keep.is_none() && self.file.as_os_str() == "-" {
             return self.print(session).await.map(|()| SUCCESS);
         }
+        if self.keep.is_some() {
+            check_directory(&self.file)?;
+        }
 
         // A signal drops the temporary file, which no later run would remove.
         let mut signals = Signals::listen()?;
@@ -203,6 +206,23 @@ impl Save {
             Failure::new(FAILED, "the daemon stopped before the backup was complete: try again")
         })
     }
+}
+
+/// Refuses a name that `--keep` cannot use. A missing directory is not created, because it may be a
+/// misspelling, or on a volume that is not mounted.
+fn check_directory(path: &Path) -> Result<(), Failure> {
+    if path.as_os_str() == "-" {
+        let why = "--keep needs a directory, and \"-\" is standard output: name a directory, or \
+                   leave out --keep";
+        return Err(Failure::new(USAGE, why));
+    }
+    let problem = match path.metadata() {
+        Ok(found) if found.is_dir() => return Ok(()),
+        Ok(_) => "is not one: name a directory, or leave out --keep",
+        Err(error) if error.kind() == io::ErrorKind::NotFound => "does not exist: create it first",
+        Err(error) => return Err(failed(path, &error)),
+    };
+    Err(Failure::new(FAILED, format!("--keep needs a directory, and {} {problem}", path.display())))
 }
 
 impl Restore {

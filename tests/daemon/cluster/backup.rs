@@ -12,7 +12,9 @@ use quorumd::engine::state::BackupRecord;
 use quorumd::engine::wire::{BackupHeader, BackupWriter};
 use serde_json::Value;
 
-use crate::support::harness::{Cluster, Options, Process, has, program, quorumctl, wait_until};
+use crate::support::harness::{
+    Cluster, Options, Process, has, program, quorumctl, test_directory, wait_until,
+};
 use crate::support::http::{Stream, ask, get, put, read_answer};
 
 /// Runs `quorumctl backup`. Returns its exit status, its output and its errors.
@@ -237,6 +239,25 @@ fn wrong_and_interrupted_backups_change_nothing() {
     assert_eq!((&names[0][..], &names[1][..]), ("other", "quorumd-2020-01-02.backup"));
     let saved = expect_success(socket, &["inspect", directory.join(&names[2]).to_str().unwrap()]);
     assert!(saved.contains("keys: 5000,"), "{saved}");
+}
+
+#[test]
+fn a_save_without_its_directory_names_what_was_typed() {
+    let directory = test_directory();
+    fs::write(directory.path().join("file"), "").unwrap();
+    for (line, status, cause) in [
+        ("--keep 2 missing", 1, "missing does not exist: create it"),
+        ("--keep 2 file", 1, "file is not one"),
+        ("--keep 2 -", 2, "is standard output"),
+        ("missing/today", 1, "missing/today: No such file"),
+    ] {
+        let mut save = quorumctl(&directory.path().join("socket"));
+        save.args(["backup", "save"]).args(line.split(' ')).current_dir(&directory);
+        let output = save.output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(status), "{line}: {error}");
+        assert!(error.contains(cause) && !error.contains("partial"), "{line}: {error}");
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests `quorumctl export` and `import`.
 
 mod pipeline;
+mod unfinished;
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};

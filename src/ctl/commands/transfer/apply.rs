@@ -8,9 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorumd_base::limits::LARGE_TXN_OPERATIONS_MAX;
 use quorumd_client::{
-    Client, Code, Error, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, WriteOptions,
+    Applied, Client, Code, Error, PutCondition, PutOptions, Target, TxnOperation, TxnRequest,
+    WriteOptions,
 };
 use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, UNAVAILABLE, USAGE};
+use quorumd_supervisor::retry::unless_signalled;
+use quorumd_supervisor::signals::Signals;
 use quorumd_support::terminal::print_note;
 
 use super::keys::shown;
@@ -113,32 +116,68 @@ pub(super) async fn apply(
             .map_err(|error| Failure::new(FAILED, format!("nothing was changed: {error}")))?;
     }
 
+    // A signal cannot stop a single transaction halfway either, so it may end the process at once.
+    let mut signals = (batches.len() > 1).then(Signals::listen).transpose()?;
     let mut revisions = Vec::new();
     let mut done = 0;
     for batch in batches {
         let guards = &plan.guards[..plan.guards.len().min(operations_max - batch.len())];
-        let mut failure = match send_guarded(client, batch, guards).await {
-            Ok(Some(revision)) => {
+        let send = send_guarded(client, batch, guards);
+        let sent = match &mut signals {
+            Some(signals) => unless_signalled(signals, async { Ok(send.await) }).await,
+            None => Ok(send.await),
+        };
+        let stop = match sent {
+            Ok(Ok(Some(revision))) => {
                 revisions.push(revision);
                 done += batch.len();
                 continue;
             }
-            Ok(None) => Failure::new(CONDITION_FAILED, "another client changed one of the keys"),
-            Err(error) => Failure::from(error),
+            Ok(Ok(None)) => Stop::Conflict,
+            Ok(Err(error)) => Stop::Failed(error),
+            Err(signalled) => Stop::Interrupted { status: signalled.status },
         };
+        return Err(stop.into_failure(done, changes.len(), retry));
+    }
+    Ok(revisions)
+}
+
+/// Why a batch is not known to be applied.
+enum Stop {
+    Conflict,
+    Failed(Error),
+    Interrupted { status: u8 },
+}
+
+impl Stop {
+    /// Says how far the command has got, after `done` of `total` changes in earlier batches.
+    fn into_failure(self, done: usize, total: usize, retry: &str) -> Failure {
+        let may_be_applied = match &self {
+            Self::Conflict => false,
+            Self::Failed(error) => error.applied() != Applied::No,
+            Self::Interrupted { .. } => true,
+        };
+        let mut failure = match self {
+            Self::Conflict => {
+                Failure::new(CONDITION_FAILED, "another client changed one of the keys")
+            }
+            Self::Failed(error) => Failure::from(error),
+            Self::Interrupted { status } => Failure::new(status, "interrupted"),
+        };
+        if done == 0 && !may_be_applied {
+            failure.message = format!("nothing was changed: {}", failure.message);
+            return failure;
+        }
 
         if done > 0 {
             // The status and the field `applied` must not say that nothing was changed.
             let status = if failure.status == UNAVAILABLE { FAILED } else { failure.status };
             failure = Failure::new(status, failure.message);
         }
-        failure.message += &format!(
-            "; {done} of {} changes are known to be applied: {retry} for the rest",
-            changes.len()
-        );
-        return Err(failure);
+        failure.message +=
+            &format!("; {done} of {total} changes are known to be applied: {retry} for the rest");
+        failure
     }
-    Ok(revisions)
 }
 
 /// Returns batches that this daemon accepts. Its limits of size may be lower than the defaults.

@@ -1,27 +1,52 @@
 //! Reads and writes a directory that has one file for each key.
+//!
+//! An export cannot replace all files at once, and `import --prune` would delete the keys of those
+//! that are missing. So a marker file exists from before the first write until after the last, and
+//! an import refuses a directory that has one.
 
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use quorumd_base::limits;
 
 use super::keys::{Prefix, Values};
-use super::paths::{self, is_ignored};
+use super::paths::{self, INCOMPLETE, is_ignored};
 use super::source::Source;
 use crate::output_file::OutputFile;
 
 pub(super) fn read(root: &Path, prefix: &Prefix) -> Result<Source, String> {
+    let Listing { files, incomplete } = list(root)?;
+    if let Some(folder) = incomplete.into_iter().next().or_else(|| incomplete_parent(root)) {
+        return Err(format!(
+            "an export to {} has not finished, so files may be missing or outdated: repeat the \
+             export, or remove {} to import the files as they are",
+            folder.display(),
+            folder.join(INCOMPLETE).display()
+        ));
+    }
+
     let mut source = Source::new(prefix);
-    for name in files(root)? {
+    for name in files {
         let path = root.join(&name);
         let value = read_value(&path).map_err(at(&path))?;
         source.add(prefix.key(name.as_os_str().as_bytes()), value.into())?;
     }
     Ok(source)
+}
+
+/// Returns a directory above `root` that has the marker. Another user's marker does not count,
+/// because anybody can create one in `/tmp`.
+fn incomplete_parent(root: &Path) -> Option<PathBuf> {
+    let root = root.canonicalize().ok()?;
+    let owner = root.metadata().ok()?.uid();
+    let is_marked = |folder: &&Path| {
+        folder.join(INCOMPLETE).symlink_metadata().is_ok_and(|marker| marker.uid() == owner)
+    };
+    root.ancestors().find(is_marked).map(Path::to_owned)
 }
 
 /// Checks that the directory will hold exactly these values after [`write()`]. A file of a deleted
@@ -31,7 +56,7 @@ pub(super) fn check(root: &Path, values: &Values) -> Result<(), String> {
     if !root.try_exists().map_err(at(root))? {
         return Ok(());
     }
-    let mut others = files(root)?;
+    let mut others = list(root)?.files;
     others.retain(|name| !values.contains_key(name.as_os_str().as_bytes()));
     if let [first, more @ ..] = others.as_slice() {
         let more =
@@ -47,12 +72,30 @@ pub(super) fn check(root: &Path, values: &Values) -> Result<(), String> {
     }
 }
 
-/// Writes the files whose content differs, for their owner only.
-pub(super) fn write(root: &Path, values: &Values) -> Result<(), String> {
+/// Writes the files whose content differs, for their owner only. If this fails or is dropped, the
+/// marker stays.
+pub(super) async fn write(root: &Path, values: &Values) -> Result<(), String> {
+    let mut is_marked = false;
     for (name, value) in values {
+        // The runtime notices a signal only while this future waits.
+        tokio::task::yield_now().await;
         let path = root.join(OsStr::from_bytes(name));
-        if !read_value(&path).is_ok_and(|old| old == *value) {
-            replace(&path, value).map_err(at(&path))?;
+        if read_value(&path).is_ok_and(|old| old == *value) {
+            continue;
+        }
+        if !is_marked {
+            let text = b"`quorumctl export` has not finished writing this directory.\n";
+            replace(&root.join(INCOMPLETE), text).map_err(at(root))?;
+            is_marked = true;
+        }
+        replace(&path, value).map_err(at(&path))?;
+    }
+
+    // This also completes earlier exports to the directory or its subdirectories.
+    for marker in list(root)?.incomplete.iter().map(|folder| folder.join(INCOMPLETE)) {
+        match fs::remove_file(&marker) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed.map_err(at(&marker))?,
         }
     }
     Ok(())
@@ -73,10 +116,19 @@ fn read_value(path: &Path) -> io::Result<Vec<u8>> {
     Ok(value)
 }
 
-/// Returns the relative paths of all files. Refuses symbolic links, with which a commit could make
-/// an import publish any file of the host, or an export overwrite it.
-fn files(root: &Path) -> Result<Vec<PathBuf>, String> {
+/// The content of a directory and its subdirectories.
+struct Listing {
+    /// The relative paths of the files that are keys.
+    files: Vec<PathBuf>,
+    /// The directories that have the marker.
+    incomplete: Vec<PathBuf>,
+}
+
+/// Refuses symbolic links, with which a commit could make an import publish any file of the host,
+/// or an export overwrite it.
+fn list(root: &Path) -> Result<Listing, String> {
     let mut files = Vec::new();
+    let mut incomplete = Vec::new();
     let mut folders = vec![PathBuf::new()];
     while let Some(folder) = folders.pop() {
         let path = root.join(&folder);
@@ -85,6 +137,7 @@ fn files(root: &Path) -> Result<Vec<PathBuf>, String> {
             let name = entry.file_name();
             let path = entry.path();
             match entry.file_type().map_err(at(&path))? {
+                _ if name == INCOMPLETE => incomplete.push(root.join(&folder)),
                 _ if is_ignored(name.as_bytes()) => {}
                 kind if kind.is_dir() => folders.push(folder.join(name)),
                 kind if kind.is_file() => files.push(folder.join(name)),
@@ -96,7 +149,7 @@ fn files(root: &Path) -> Result<Vec<PathBuf>, String> {
         }
     }
     files.sort();
-    Ok(files)
+    Ok(Listing { files, incomplete })
 }
 
 fn at(path: &Path) -> impl FnOnce(io::Error) -> String {

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorumd_supervisor::exit::{FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
+use quorumd_supervisor::retry::unless_signalled;
+use quorumd_supervisor::signals::Signals;
 use quorumd_support::os::make_stdout_private;
 use quorumd_support::terminal::print_note;
 use serde_json::json;
@@ -53,9 +55,7 @@ impl Export {
         match destination {
             Destination::Directory => {
                 directory::check(path, &values).map_err(refused)?;
-                directory::write(path, &values).map_err(|it| {
-                    Failure::new(FAILED, format!("the export is incomplete: {it}"))
-                })?;
+                write_directory(path, &values).await?;
             }
             Destination::File(syntax) => {
                 output_file::write(path, document::write(&values, syntax).map_err(refused)?)
@@ -71,6 +71,19 @@ impl Export {
         session.output.print(&json!({"exported": count}), format!("exported {count}"))?;
         Ok(SUCCESS)
     }
+}
+
+async fn write_directory(path: &Path, values: &Values) -> Result<(), Failure> {
+    let write =
+        async { directory::write(path, values).await.map_err(|it| Failure::new(FAILED, it)) };
+    unless_signalled(&mut Signals::listen()?, write).await.map_err(|failure| {
+        // The failure of a signal has no message.
+        let cause = if failure.message.is_empty() { "interrupted" } else { &failure.message };
+        Failure::new(
+            failure.status,
+            format!("the export is incomplete: {cause}; repeat the command"),
+        )
+    })
 }
 
 fn destination(path: &Path, output: Output) -> Result<Destination, Failure> {

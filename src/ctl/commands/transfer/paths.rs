@@ -5,6 +5,9 @@ use crate::output_file::TEMPORARY;
 
 /// The start of the name of a file that an interrupted export of version 0.8.0 has left.
 const FORMER_TEMPORARY: &str = ".quorumctl-export-";
+/// The file that marks a directory until an export has written all of it. The name begins like
+/// [`FORMER_TEMPORARY`], so no version takes it for a key.
+pub(super) const INCOMPLETE: &str = ".quorumctl-export-incomplete";
 /// `NAME_MAX` of Linux.
 const FILE_NAME_BYTES_MAX: usize = 255;
 /// `PATH_MAX` of Linux, less room for a temporary name.

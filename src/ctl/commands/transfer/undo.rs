@@ -56,7 +56,7 @@ impl UndoPrefix {
             Some(to) => (to, None),
             None => {
                 let series = last_series(client, &self.prefix).await?;
-                check_not_a_part(client, &self.prefix, &series).await?;
+                let series = check_not_a_part(client, &self.prefix, series).await?;
                 (series.last - 1, Some(series))
             }
         };
@@ -105,18 +105,30 @@ impl UndoPrefix {
     }
 }
 
-/// Refuses to revert only the end of a deletion or import that took several revisions.
-async fn check_not_a_part(client: &Client, prefix: &[u8], series: &Series) -> Result<(), Failure> {
-    let Some(previous) = series.previous.filter(|it| *it >= series.first) else { return Ok(()) };
+/// Refuses to revert only the end of a deletion or import that took several revisions. Returns the
+/// series, or only its last revision if that looks like a command of its own.
+async fn check_not_a_part(
+    client: &Client,
+    prefix: &[u8],
+    series: Series,
+) -> Result<Series, Failure> {
+    let Some(previous) = series.previous.filter(|it| *it >= series.first) else {
+        return Ok(series);
+    };
     let previous = request_sizes(client, prefix, previous).await?;
-    let largest = request_sizes(client, prefix, series.last).await?.into_iter().max();
+    let last = request_sizes(client, prefix, series.last).await?;
     // The parts of an older daemon may still be in the history.
     let is_full = previous.len() >= limits::ENTRY_CHANGES_MAX
         || previous.len() == limits::TXN_OPERATIONS_MAX
-        || previous.iter().chain(&largest).sum::<usize>() > BATCH_BYTES_MAX
+        || previous.iter().chain(last.iter().max()).sum::<usize>() > BATCH_BYTES_MAX
         || previous.len() == operations_max(client, prefix).await?;
     if !is_full {
-        return Ok(());
+        // A lowered `limits.request_bytes` makes parts that do not look full. Single keys are far
+        // more often separate writes, and so is a full revision after a smaller one.
+        if previous.len() > 1 && (2..limits::ENTRY_CHANGES_MAX).contains(&last.len()) {
+            return Ok(series);
+        }
+        return Ok(Series { first: series.last, is_whole_log: false, ..series });
     }
     let message = format!(
         "nothing was changed: {}, or revert only the last revision with --to {}",

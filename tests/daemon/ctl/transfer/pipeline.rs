@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::process::Command;
 
 use serde_json::{Value, json};
 
 use crate::ctl::cli::{expect_failure, expect_success};
-use crate::support::harness::{Cluster, Options, ctl};
+use crate::support::harness::{Cluster, Options, ctl, repository};
 use crate::support::http::{ask, get, post};
 
 /// One node, and a file to import into `app/`.
@@ -242,6 +243,53 @@ fn an_undo_of_a_subfolder_notices_the_parts_of_a_wider_deletion() {
     app.run("delete --prefix app/db/1");
     app.run("delete --prefix app/db/2");
     assert!(app.run("undo --prefix app/db/").contains("created 111,"));
+}
+
+#[test]
+fn an_undo_hints_at_parts_only_after_two_revisions_that_may_be_parts() {
+    let app = Pipeline::start();
+    let has_hint = || {
+        let undo = app.words("undo --prefix app/ --dry-run");
+        let (status, _, notes) = ctl(app.cluster.socket(0), &undo);
+        assert_eq!(status, Some(0), "{notes}");
+        notes.contains("only a part")
+    };
+    for key in ["a", "b", "c"] {
+        app.run(&format!("put app/{key} 1"));
+        assert!(!has_hint(), "{key}");
+    }
+    for (text, expected) in [
+        ("d: 1\ne: 1\n", false),
+        ("f: 1\ng: 1\n", true),
+        ("h: 1\n", false),
+        ("i: 1\nj: 1\n", false),
+    ] {
+        app.write(text);
+        app.run("import");
+        assert_eq!(has_hint(), expected, "{text}");
+    }
+    app.write_keys(1_000, "1");
+    app.run("import");
+    assert!(!has_hint());
+}
+
+#[test]
+fn the_first_step_of_the_guide_accepts_an_exported_file() {
+    let app = Pipeline::start();
+    let guide = fs::read_to_string(repository("docs/guides/pipeline.md")).unwrap();
+    let step = guide.split("```sh").nth(1).unwrap().split("```").next().unwrap();
+    let directory = app.cluster.directory.path();
+    app.write("commits: 1\ndb:\n  commit: sync");
+    for commit in ["first", "second"] {
+        let script = format!("git() {{ echo {commit}; }}{step}");
+        let status = Command::new("sh").args(["-ec", &script]).current_dir(directory).status();
+        assert!(status.unwrap().success());
+        let release = format!("{}/release.yaml", directory.display());
+        expect_success(app.cluster.socket(0), &["import", "app/", &release, "--prune"]);
+        let expected = format!("app/commit\t{commit}\napp/commits\t1\napp/db/commit\tsync\n");
+        assert_eq!(app.run("list app/"), expected);
+        app.run(&format!("export app/ {}", app.file));
+    }
 }
 
 #[test]
