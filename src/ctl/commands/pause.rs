@@ -16,10 +16,10 @@ use quorumd_supervisor::candidate::queue_watch::Interest;
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::{escaped, print_note};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use self::known::KnownWork;
-use super::services::{manage, outstanding_step};
+use super::services::{LOOK_EVERY, manage, outstanding_step};
 use crate::session::{Session, duration};
 
 /// A stop that takes longer than this is explained.
@@ -97,31 +97,56 @@ impl Pause {
         let reason = self.reason.map(|reason| format!(": {reason}")).unwrap_or_default();
         let note = format!("since {}{reason}", time_text(now));
         let response = client.put(pause_key(&name), note).await?;
-        let election = name.clone();
-        let name = escaped(&name);
+        let shown = escaped(&name);
         if self.wait.is_zero() || !(was_held || is_job) {
-            session.output.print(&response, format!("\"{name}\" is paused"))?;
+            session.output.print(&response, format!("\"{shown}\" is paused"))?;
             return Ok(SUCCESS);
         }
-        let stopped = timeout(self.wait, until_stopped(client, &queues, &election));
-        if stopped.await.is_err()
-            && let Some(first) = first_entry(client, &queues).await?
-        {
-            let state = step_of(client, &election).await.unwrap_or_else(|| match first {
-                First::Holder(place) => format!(
-                    "{} still holds it: the holder is slow to stop, a job that runs to completion, \
-                     or an API client; `quorumctl services` shows whether its stop has failed",
-                    entry_line(&place)
-                ),
-                First::Waiter(place) => awaits_new_token(&place),
-            });
-            return Err(Failure::new(
-                CONDITION_FAILED,
-                format!("\"{name}\" is paused, but {state}"),
-            ));
-        }
-        session.output.print(&response, format!("\"{name}\" is paused, and runs on no host"))?;
+        confirm_stop(client, &queues, &name, self.wait).await?;
+        session.output.print(&response, format!("\"{shown}\" is paused, and runs on no host"))?;
         Ok(SUCCESS)
+    }
+}
+
+/// Waits until the work has stopped. Fails after `wait`, or as soon as somebody resumes the work.
+async fn confirm_stop(
+    client: &Client,
+    queues: &[Queue],
+    name: &[u8],
+    wait: Duration,
+) -> Result<(), Failure> {
+    let shown = escaped(name);
+    let resumed = || Failure::new(CONDITION_FAILED, format!("somebody has resumed \"{shown}\""));
+    let stopped = tokio::select! {
+        stopped = timeout(wait, until_stopped(client, queues, name)) => stopped,
+        () = until_resumed(client, name) => return Err(resumed()),
+    };
+
+    // The queues also become empty if resumed work stops for another reason.
+    if !is_paused(client, name).await? {
+        return Err(resumed());
+    }
+
+    if stopped.is_err()
+        && let Some(first) = first_entry(client, queues).await?
+    {
+        let state = step_of(client, name).await.unwrap_or_else(|| match first {
+            First::Holder(place) => format!(
+                "{} still holds it: the holder is slow to stop, a job that runs to completion, \
+                 or an API client; `quorumctl services` shows whether its stop has failed",
+                entry_line(&place)
+            ),
+            First::Waiter(place) => awaits_new_token(&place),
+        });
+        return Err(Failure::new(CONDITION_FAILED, format!("\"{shown}\" is paused, but {state}")));
+    }
+    Ok(())
+}
+
+/// Returns when the pause is gone. Outlasts all errors, as the wait for the queues does.
+async fn until_resumed(client: &Client, name: &[u8]) {
+    while is_paused(client, name).await.unwrap_or(true) {
+        sleep(LOOK_EVERY).await;
     }
 }
 

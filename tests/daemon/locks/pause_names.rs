@@ -1,9 +1,12 @@
 //! Tests which names `quorumctl pause` accepts. The work may run behind an agent.
 
+use std::io::read_to_string;
+use std::process::Stdio;
+
 use rustix::process::Signal;
 
 use crate::ctl::cli::run;
-use crate::support::harness::{Cluster, Options, Process, quorumctl, signal, wait_until};
+use crate::support::harness::{Cluster, Options, Process, ctl, quorumctl, signal, wait_until};
 use crate::support::http::{ask, post};
 
 fn single_node() -> Cluster {
@@ -84,4 +87,23 @@ fn a_pause_before_the_first_deployment_needs_an_option() {
     step().expect(409);
     expect(&cluster, 0, "resume election/new");
     step().expect(200);
+}
+
+#[test]
+fn a_waiting_pause_fails_when_somebody_resumes() {
+    let cluster = single_node();
+    let node = &cluster.nodes[0];
+    post(&node.socket, "/v1/lead/web?for=1h&id=a", "").expect(200);
+    let mut command = quorumctl(&node.admin_socket());
+    command.args(["pause", "web", "--wait", "1h"]).stderr(Stdio::piped());
+    let mut pause = Process::spawn(&mut command);
+    wait_until("web is paused", || {
+        let (status, ..) = ctl(&node.admin_socket(), &["get", "_paused/web"]);
+        (status == Some(0)).then_some(())
+    });
+
+    expect(&cluster, 0, "resume web");
+    assert_eq!(pause.until_ended().code(), Some(4));
+    let said = read_to_string(pause.0.stderr.take().unwrap()).unwrap();
+    assert!(said.contains(r#"somebody has resumed "web""#), "{said}");
 }

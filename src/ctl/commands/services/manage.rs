@@ -21,6 +21,8 @@ use crate::session::{Session, duration};
 /// How long a command waits for a report that nothing depends on. Its host may be down.
 const REPORT_WITHIN: Duration = Duration::from_secs(5);
 
+const UNMANAGED_AGAIN: &str = "somebody has run `quorumctl unmanage` again";
+
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Until `quorumctl manage`, no host starts, stops, checks or fences the service.
@@ -91,7 +93,12 @@ impl Unmanage {
         }
 
         let is_late = |host: &CandidateView| !is_hands_off(host);
-        for late in remaining_hosts(client, &id, is_late, REPORT_WITHIN).await? {
+        let is_reversed = |stage| stage != Some(Stage::Confirmed);
+        let reported = remaining_hosts(client, &id, is_late, REPORT_WITHIN);
+        let Some(late_hosts) = unless_reversed(client, &id, is_reversed, reported).await? else {
+            return refuse(format!("somebody has run `quorumctl manage {name}`"));
+        };
+        for late in late_hosts {
             print_note(&format!("{late} has not confirmed, and may stop what you start there"));
         }
         let place = hosts.first().map(|host| format!(" on {host}")).unwrap_or_default();
@@ -116,32 +123,46 @@ impl Manage {
             if has_terminal() {
                 ask_to_continue()?;
             }
-            client.manage_step(&id, ManageStep::Force, &record).await?;
-            remaining_hosts(client, &id, is_hands_off, REPORT_WITHIN).await?;
-        } else {
-            client.manage_step(&id, ManageStep::Manage, &record).await?;
-            let mut confirming = pin!(self.unconfirmed(client, &id));
-            let unconfirmed = match timeout(REPORT_WITHIN, &mut confirming).await {
-                Ok(unconfirmed) => unconfirmed,
-                Err(_) => {
-                    print_note(&format!("waiting for the supervisors of {name} to confirm"));
-                    confirming.await
-                }
-            };
-            if let Some(hosts) = unconfirmed? {
-                return refuse(format!(
-                    "{name} stays unmanaged until {hosts} has confirmed: start its supervisor or \
-                     see its journal, and repeat this command, or power the host off and run \
-                     `quorumctl manage {name} --force`"
-                ));
-            }
-            remaining_hosts(client, &id, is_hands_off, REPORT_WITHIN).await?;
-            until_standbys_return(client, |view, _| view.id() == id).await;
+        }
+        let step = if self.force { ManageStep::Force } else { ManageStep::Manage };
+        client.manage_step(&id, step, &record).await?;
+
+        let is_reversed = |stage| !matches!(stage, None | Some(Stage::Resuming));
+        let managed = self.until_managed(client, &id);
+        if unless_reversed(client, &id, is_reversed, managed).await?.is_none() {
+            return refuse(UNMANAGED_AGAIN.to_owned());
         }
 
         let result = json!({ "service": id.to_string(), "managed": true });
         session.output.print(&result, format!("{name} is managed again"))?;
         Ok(SUCCESS)
+    }
+
+    /// Waits until the supervisors have taken the service back.
+    async fn until_managed(&self, client: &Client, id: &ServiceId) -> Result<(), Failure> {
+        if self.force {
+            return remaining_hosts(client, id, is_hands_off, REPORT_WITHIN).await.map(drop);
+        }
+
+        let name = escaped(self.name.as_bytes());
+        let mut confirming = pin!(self.unconfirmed(client, id));
+        let unconfirmed = match timeout(REPORT_WITHIN, &mut confirming).await {
+            Ok(unconfirmed) => unconfirmed,
+            Err(_) => {
+                print_note(&format!("waiting for the supervisors of {name} to confirm"));
+                confirming.await
+            }
+        };
+        if let Some(hosts) = unconfirmed? {
+            return refuse(format!(
+                "{name} stays unmanaged until {hosts} has confirmed: start its supervisor or \
+                 see its journal, and repeat this command, or power the host off and run \
+                 `quorumctl manage {name} --force`"
+            ));
+        }
+        remaining_hosts(client, id, is_hands_off, REPORT_WITHIN).await?;
+        until_standbys_return(client, |view, _| view.id() == *id).await;
+        Ok(())
     }
 
     /// Waits for the end of the maintenance. Returns the hosts that prevent it.
@@ -167,7 +188,7 @@ impl Manage {
             Some(record) if record.stage == Stage::Resuming => {
                 Ok(holders(client, id).await?.pop().or_else(|| Some("its host".to_owned())))
             }
-            Some(_) => refuse("somebody has run `quorumctl unmanage` again".to_owned()),
+            Some(_) => refuse(UNMANAGED_AGAIN.to_owned()),
         }
     }
 }
@@ -217,6 +238,25 @@ pub(crate) async fn obstacle_on(
         }
     }
     Ok(None)
+}
+
+/// Returns the result of `wait`, or `None` as soon as the stage shows that somebody has run the
+/// opposite command.
+async fn unless_reversed<T>(
+    client: &Client,
+    id: &ServiceId,
+    is_reversed: impl Fn(Option<Stage>) -> bool,
+    wait: impl Future<Output = Result<T, Failure>>,
+) -> Result<Option<T>, Failure> {
+    let is_reversed = |record: Option<&Maintenance>| is_reversed(record.map(|it| it.stage));
+    let result = tokio::select! {
+        result = wait => result?,
+        _ = until_record(client, id, is_reversed) => return Ok(None),
+    };
+
+    // The watch may lag behind the wait.
+    let record = client.maintenance(id).await?;
+    Ok((!is_reversed(record.as_ref())).then_some(result))
 }
 
 /// Returns the record when it has left the `pending` stages, or as it is after `wait`.

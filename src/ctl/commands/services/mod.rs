@@ -16,7 +16,7 @@ use quorumd_supervisor::exit::{Failure, NOT_FOUND, USAGE};
 use quorumd_support::terminal::escaped;
 
 /// Pause between two polls of the list while a command waits for a change.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+pub(super) const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Returns the current list of the cluster.
 async fn read(client: &Client) -> Result<ServicesAnswer, Failure> {

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use quorumd_base::UNMANAGED_PREFIX;
 use rustix::process::Signal;
 
 use super::Site;
@@ -105,6 +106,22 @@ fn without_a_holder_no_host_starts_before_all_have_stopped() {
     site.expect(0, "manage db");
     wait_until("db runs", || (site.entry("db")["state"] == "running").then_some(()));
     assert!(site.log().starts_with("n1 +a, n1 -a, n2 -a, "), "{}", site.log());
+}
+
+#[test]
+fn a_waiting_manage_fails_when_somebody_unmanages_again() {
+    let site = Site::start();
+    let _supervisors = running(&site);
+    site.expect(0, "pause db");
+    unmanage(&site);
+    fs::write(site.path("n2.a.service"), "started by hand").unwrap();
+    fs::write(site.path("n2.stuck"), "").unwrap();
+
+    let mut manage = site.spawn(2, "manage db --wait 1h");
+    let record = format!("get {UNMANAGED_PREFIX}service/db");
+    wait_until("manage waits", || site.expect(0, &record).find("resuming"));
+    site.expect(0, "unmanage db");
+    assert_eq!(manage.until_ended().code(), Some(4));
 }
 
 #[test]
