@@ -9,12 +9,14 @@ use nix::unistd::User;
 use quorumd_base::limits;
 use quorumd_client::messages::{LogAnswer, PrefixLogAnswer};
 use quorumd_client::{
-    Code, KeyChange, KeyChangeKind, LogOptions, ReadOptions, Target, UndoOptions,
+    Client, ClusterMemberView, Code, Error, KeyChange, KeyChangeKind, LogOptions, ReadOptions,
+    Target, UndoOptions,
 };
-use quorumd_supervisor::exit::{Failure, NOT_FOUND, SUCCESS, USAGE};
+use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::{escaped, print_note};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use super::transfer::undo::{Parts, UndoPrefix, no_changes};
 use crate::hints::glob_advice;
@@ -23,6 +25,10 @@ use crate::session::{Session, WriteArgs};
 
 /// Number of characters of a value that the table shows.
 const VALUE_WIDTH: usize = 60;
+/// How long `forget` waits for a member that responds, but has not applied the request yet.
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(10);
+/// Each survey sends a request to every member.
+const SURVEY_EVERY: Duration = Duration::from_millis(250);
 const COLUMNS: [&str; 6] = ["REVISION", "TIME", "HOST", "USER", "CHANGE", "VALUE"];
 /// The log of a prefix has the key before the value.
 const KEY_COLUMN: usize = 5;
@@ -314,10 +320,43 @@ impl Forget {
             return Err(nothing_to_forget(subject, prefix));
         }
 
+        confirm_forgotten(&session.client).await?;
         let text = format!("former values are forgotten, revision {}", response.revision);
         session.output.print(&response, text)?;
         Ok(SUCCESS)
     }
+}
+
+/// Fails unless every member has applied the request, for which a quorum was enough.
+async fn confirm_forgotten(client: &Client) -> Result<(), Failure> {
+    let message = match lagging_members(client).await {
+        Ok(names) if names.is_empty() => return Ok(()),
+        Ok(names) => format!("but may still be on {}", escaped(names.join(", ").as_bytes())),
+        Err(error) => format!("but the other members could not be checked ({error})"),
+    };
+    let message = format!(
+        "former values are forgotten on this member, {message}; a member that is down or behind \
+         forgets them when it has caught up: see `quorumctl status --cluster`"
+    );
+    Err(Failure::new(CONDITION_FAILED, message))
+}
+
+/// Returns the members that do not respond, or do not apply in time what is committed now.
+async fn lagging_members(client: &Client) -> Result<Vec<String>, Error> {
+    let mut members = client.cluster().await?.members;
+    let statuses = members.iter().filter_map(|member| member.status.as_ref());
+    let committed = statuses.map(|status| status.commit_index).max().unwrap_or_default();
+    let is_behind = |member: &ClusterMemberView| {
+        member.status.as_ref().is_some_and(|status| status.applied_index < committed)
+    };
+
+    let deadline = Instant::now() + CATCH_UP_WITHIN;
+    while members.iter().any(is_behind) && Instant::now() < deadline {
+        sleep(SURVEY_EVERY).await;
+        members = client.cluster().await?.members;
+    }
+    members.retain(|member| member.status.is_none() || is_behind(member));
+    Ok(members.into_iter().map(|member| member.name).collect())
 }
 
 fn nothing_to_forget(subject: String, name: &[u8]) -> Failure {

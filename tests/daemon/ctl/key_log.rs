@@ -77,6 +77,25 @@ fn changes_outlive_compaction_and_restarts_until_they_are_forgotten() {
 }
 
 #[test]
+fn forget_names_a_member_that_is_down() {
+    let mut cluster = Cluster::start();
+    let [up, down] = cluster.others(cluster.leader());
+    let socket = cluster.socket(up).to_owned();
+    put(&socket, "/v1/kv/pw", "old").expect(201);
+    put(&socket, "/v1/kv/pw", "new").expect(200);
+    cluster.until_states_agree();
+    cluster.nodes[down].stop();
+
+    let said = expect_failure(&socket, &["forget", "pw"], 4);
+    assert!(said.contains(&format!("may still be on {};", cluster.nodes[down].name)), "{said}");
+    assert_eq!(log(&socket, "pw", &["value"]), json!([["new"]]));
+
+    cluster.restart_node(down);
+    cluster.until_states_agree();
+    assert_eq!(log(cluster.socket(down), "pw", &["value"]), json!([["new"]]));
+}
+
+#[test]
 fn leases_long_deletions_and_restores_are_named() {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     let (socket, uid) = (cluster.socket(0), own_uid());
