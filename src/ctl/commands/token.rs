@@ -1,12 +1,13 @@
 //! `quorumctl token`: creates, lists and revokes join tokens.
 
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
 use quorumd_base::Span;
-use quorumd_client::messages::TokenView;
-use quorumd_client::{DurationText, MemberRole, TokenPhase, TokenRequest};
-use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS};
+use quorumd_client::messages::{TokenAnswer, TokenView};
+use quorumd_client::{Client, DurationText, MemberRole, TokenPhase, TokenRequest};
+use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, NOT_FOUND, SUCCESS};
 use quorumd_support::os::make_stdout_private;
 use quorumd_support::terminal::{escaped, print_note};
 use quorumd_support::yaml::values::duration_text;
@@ -77,6 +78,9 @@ impl TokenCommand {
         match self {
             Self::Create { role, ttl, name, replace, hosts, ephemeral } => {
                 make_stdout_private()?;
+                if let Some(name) = &replace {
+                    check_replaceable(&session.client, name).await?;
+                }
                 let request = TokenRequest {
                     role: Some(match role {
                         HostRole::Learner => MemberRole::Learner,
@@ -90,8 +94,7 @@ impl TokenCommand {
                     Some(silence) => session.client.create_ephemeral_token(silence).await?,
                     None => session.client.create_token_for(hosts, &request).await?,
                 };
-                // Only the token is printed, so that the output can be piped to the other host.
-                session.output.print(&response, &response.token)?;
+                print_or_revoke(session, &response).await?;
                 Ok(SUCCESS)
             }
             Self::List => {
@@ -120,6 +123,41 @@ impl TokenCommand {
             }
         }
     }
+}
+
+/// Refuses a name that is neither a member's nor that of a pending join. The token would add a
+/// host, and leave the member that was meant in place.
+async fn check_replaceable(client: &Client, name: &str) -> Result<(), Failure> {
+    // In this order, a host that is just being added is in at least one of the two lists.
+    let joins = client.joins().await.map_err(Failure::of_read)?.joins;
+    let members = client.members().await.map_err(Failure::of_read)?.members;
+    if joins.iter().any(|it| it.name == name) || members.iter().any(|it| it.name == name) {
+        return Ok(());
+    }
+
+    let name = escaped(name.as_bytes());
+    let message = format!(
+        "no member is named {name}: see `quorumctl members`; for a host that is new or was \
+         removed, pass --name instead of --replace"
+    );
+    Err(Failure::new(NOT_FOUND, message))
+}
+
+/// Prints a new token. Revokes it if that fails, because no later request returns the token.
+async fn print_or_revoke(session: &Session, created: &TokenAnswer) -> Result<(), Failure> {
+    // Only the token is printed, so that the output can be piped to the other host.
+    let Err(error) = session.output.print(created, &created.token) else { return Ok(()) };
+
+    let id = escaped(created.seen.id.as_bytes());
+    let message = match session.client.revoke_token(&created.seen.id).await {
+        Ok(_) if error.kind() == ErrorKind::BrokenPipe => return Err(error.into()),
+        Ok(_) => format!("cannot print the token, so it is revoked: {error}"),
+        Err(cause) => format!(
+            "cannot print the token ({error}) or revoke it ({cause}): run `quorumctl token revoke \
+             {id}`"
+        ),
+    };
+    Err(Failure::new(FAILED, message))
 }
 
 fn tokens_table(tokens: &[TokenView]) -> String {

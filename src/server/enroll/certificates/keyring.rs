@@ -120,7 +120,13 @@ impl Keyring {
         }
         create_directories(&next, 0o777).map_err(failed)?;
         let made = Authority::create(cluster).map_err(|error| error.to_string())?;
-        made.save(&next).map_err(|error| error.to_string())?;
+        made.save(&next).map_err(|error| match error {
+            // The directory was empty a moment ago, so the file belongs to a concurrent request.
+            PkiError::Exists { .. } => {
+                "a rotation is already in progress: see `quorumctl ca status`".to_owned()
+            }
+            error => error.to_string(),
+        })?;
         Ok((made.pin(), made.certificate_pem().to_owned()))
     }
 

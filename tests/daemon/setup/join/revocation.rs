@@ -7,7 +7,8 @@ use quorumd::server::peer::JoinCall;
 use quorumd::server::pki::{Credentials, JoinToken, KeyRequest, TlsConfigs};
 
 use crate::setup::join::hosts::{Hosts, said};
-use crate::support::harness::{expect_ctl, wait_until};
+use crate::support::harness::{expect_ctl, quorumctl, wait_until};
+use crate::support::http::post;
 
 /// Runs `quorumctl` on the first host, checks its exit status, and returns what it printed.
 #[track_caller]
@@ -135,6 +136,35 @@ fn a_cancelled_host_can_use_neither_its_token_nor_the_join_of_its_successor() {
     join(&mut hosts, "web2", &token, &["--advertise", &address]);
     hosts.nodes[0].until_logged("does not have the key that joined");
     assert_eq!(hosts.members(0).len(), 1);
+}
+
+#[test]
+fn a_failed_token_create_leaves_no_open_token() {
+    let hosts = Hosts::init(&[]);
+    let refusal = ctl(&hosts, "token create --replace nix", 3);
+    assert!(refusal.contains("no member is named nix"), "{refusal}");
+
+    let full = fs::File::options().write(true).open("/dev/full").unwrap();
+    let mut create = quorumctl(&hosts.nodes[0].socket);
+    let output = create.args(["token", "create"]).stdout(full).output().unwrap();
+    assert_eq!(output.status.code(), Some(1), "{}", said(&output));
+
+    let tokens = ctl(&hosts, "token list", 0);
+    assert!(tokens.contains("revoked") && !tokens.contains("open"), "{tokens}");
+}
+
+#[test]
+fn concurrent_rotations_never_advise_to_move_the_new_key() {
+    let hosts = Hosts::init(&[]);
+    let socket = &hosts.nodes[0].socket;
+    std::thread::scope(|scope| {
+        for _ in 0..8 {
+            scope.spawn(|| {
+                let response = post(socket, "/v1/ca/rotate?force=true", "");
+                assert!(!response.text().contains("move the file"), "{}", response.text());
+            });
+        }
+    });
 }
 
 #[test]
