@@ -54,7 +54,7 @@ impl Signer {
 /// an operator adds, replaces or loses counts at once.
 pub(crate) struct Keyring {
     options: LiveOptions,
-    /// Keeps readers out while `next` is removed, or the key replaced.
+    /// Keeps others out while `next` is created or removed, or the key replaced.
     files: Mutex<()>,
     /// The steps of the clock by which certificates are dated.
     pub(super) clock_steps: ClockSteps,
@@ -108,6 +108,8 @@ impl Keyring {
     /// Returns its pin and certificate.
     pub(super) fn prepare(&self, cluster: &str) -> Result<(Pin, String), String> {
         let (options, next) = self.directories()?;
+        // A concurrent request must not remove the key that this one is about to announce.
+        let _writing = lock(&self.files);
         let current = Authority::load(&options.directory).map_err(|error| error.to_string())?;
         if let Ok(found) = Authority::load(&next)
             && found.pin() != current.pin()
@@ -120,13 +122,7 @@ impl Keyring {
         }
         create_directories(&next, 0o777).map_err(failed)?;
         let made = Authority::create(cluster).map_err(|error| error.to_string())?;
-        made.save(&next).map_err(|error| match error {
-            // The directory was empty a moment ago, so the file belongs to a concurrent request.
-            PkiError::Exists { .. } => {
-                "a rotation is already in progress: see `quorumctl ca status`".to_owned()
-            }
-            error => error.to_string(),
-        })?;
+        made.save(&next).map_err(|error| error.to_string())?;
         Ok((made.pin(), made.certificate_pem().to_owned()))
     }
 
