@@ -16,7 +16,7 @@ use quorumd_supervisor::candidate::queue_watch::Interest;
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use quorumd_support::os::time_text;
 use quorumd_support::terminal::{escaped, print_note};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::known::KnownWork;
 use super::services::{LOOK_EVERY, manage, outstanding_step};
@@ -24,6 +24,8 @@ use crate::session::{Session, duration};
 
 /// A stop that takes longer than this is explained.
 const QUIET_FOR: Duration = Duration::from_millis(500);
+/// A supervisor starts its work without waiting for its first report, which gets this long.
+const REPORTED_WITHIN: Duration = Duration::from_secs(3);
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
@@ -68,8 +70,8 @@ impl Pause {
         let job = Bytes::from([JOB_KEY_PREFIX.as_bytes(), &name].concat());
         // A backup has the keys of jobs, but no reports. The name may be too long for a job.
         let is_job = matches!(client.get(&job).await, Ok(Some(_)));
-        if !is_job && !known.obeys(&name) && !self.allow_unknown {
-            return Err(refusal(client, &known, &name).await);
+        if !is_job && !self.allow_unknown {
+            require_obeying(client, known, &name).await?;
         }
 
         let mut queues = vec![Queue::Election(name.clone()), Queue::Lock(name.clone())];
@@ -206,12 +208,29 @@ async fn is_paused(client: &Client, name: &[u8]) -> Result<bool, Failure> {
     Ok(client.get(pause_key(name)).await.map_err(Failure::of_read)?.is_some())
 }
 
-/// Returns the error for a name that nothing obeys. An earlier pause of that name proves nothing,
-/// because it may have had the same typo.
-async fn refusal(client: &Client, known: &KnownWork, name: &[u8]) -> Failure {
-    let mut message = format!("nothing obeys a pause of \"{}\"", escaped(name));
+/// Fails if nothing obeys the name. An earlier pause of that name proves nothing, because it may
+/// have had the same typo.
+async fn require_obeying(
+    client: &Client,
+    mut known: KnownWork,
+    name: &[u8],
+) -> Result<(), Failure> {
     let queues = [Queue::Election, Queue::Lock].map(|queue| queue(Bytes::copy_from_slice(name)));
-    if let Ok(Some(First::Holder(place))) = first_entry(client, &queues).await {
+    let deadline = Instant::now() + REPORTED_WITHIN;
+    while !known.obeys(name) {
+        let first = first_entry(client, &queues).await.ok().flatten();
+        if first.is_none() || Instant::now() >= deadline {
+            return Err(refusal(&known, name, first));
+        }
+        sleep(LOOK_EVERY).await;
+        known = KnownWork::read(client).await?;
+    }
+    Ok(())
+}
+
+fn refusal(known: &KnownWork, name: &[u8], first: Option<First>) -> Failure {
+    let mut message = format!("nothing obeys a pause of \"{}\"", escaped(name));
+    if let Some(First::Holder(place)) = first {
         message += &format!(": stop its holder instead, which is {}", entry_line(&place));
         return Failure::new(NOT_FOUND, message);
     }
