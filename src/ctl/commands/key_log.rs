@@ -308,10 +308,13 @@ impl Forget {
         if let Target::Key(key) = &keys
             && session.client.log(key, &last_change()).await?.changes.is_empty()
         {
+            // An earlier attempt may have erased the key here, but not on all members.
+            confirm_forgotten(&session.client).await?;
             return Err(nothing_to_forget(format!("nothing of \"{}\"", escaped(key)), key));
         }
 
         let response = session.client.forget(&keys, &self.write_args.options()).await?;
+        confirm_forgotten(&session.client).await?;
         if let Target::Prefix(prefix) = &keys
             && !prefix.is_empty()
             && !response.matched
@@ -320,7 +323,6 @@ impl Forget {
             return Err(nothing_to_forget(subject, prefix));
         }
 
-        confirm_forgotten(&session.client).await?;
         let text = format!("former values are forgotten, revision {}", response.revision);
         session.output.print(&response, text)?;
         Ok(SUCCESS)

@@ -83,12 +83,17 @@ fn forget_names_a_member_that_is_down() {
     let socket = cluster.socket(up).to_owned();
     put(&socket, "/v1/kv/pw", "old").expect(201);
     put(&socket, "/v1/kv/pw", "new").expect(200);
+    put(&socket, "/v1/kv/gone", "old").expect(201);
+    expect_success(&socket, &["delete", "gone"]);
     cluster.until_states_agree();
     cluster.nodes[down].stop();
 
     let said = expect_failure(&socket, &["forget", "pw"], 4);
     assert!(said.contains(&format!("may still be on {};", cluster.nodes[down].name)), "{said}");
     assert_eq!(log(&socket, "pw", &["value"]), json!([["new"]]));
+    for line in [&["forget", "gone"][..], &["forget", "gone"], &["forget", "--prefix", "gone"]] {
+        expect_failure(&socket, line, 4);
+    }
 
     cluster.restart_node(down);
     cluster.until_states_agree();
