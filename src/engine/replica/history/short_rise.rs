@@ -48,15 +48,17 @@ impl DoubtfulRise {
         members: &Membership,
         now: Instant,
     ) -> Option<Self> {
-        // A follower applies the rise late. If it has read the clocks only after the rise, or if
-        // they cannot have led to it, then the leader has known other clocks.
-        let estimate = clocks.time(members, now)?;
-        let lag = Span::from_millis(estimate.0.saturating_sub(to.0));
-        if is_ahead(earlier(estimate, clocks.age(now)), to) || is_ahead(to, estimate) {
-            return None;
-        }
+        // A follower applies the rise late, and may know more clocks than the leader did. It has
+        // witnessed the rise if the estimate, or else the slowest clock, has passed `to` since the
+        // first reading.
+        let (estimate, shown) = (clocks.time(members, now)?, clocks.shown(members, now));
+        let has_passed = |time: &WallMillis| {
+            !is_ahead(earlier(*time, clocks.age(now)), to) && !is_ahead(to, *time)
+        };
+        let followed = [estimate, *shown.iter().min()?].into_iter().find(has_passed)?;
+        let lag = Span::from_millis(followed.0.saturating_sub(to.0));
 
-        let shown = Vec::from_iter(clocks.shown(members, now).iter().map(|it| earlier(*it, lag)));
+        let shown = Vec::from_iter(shown.iter().map(|it| earlier(*it, lag)));
         let absent = members.voters().iter().filter(|voter| !clocks.knows(**voter));
         let absent = absent.map(|voter| members.members()[voter].name.clone()).collect();
         let is_doubtful = shown.iter().any(|time| is_ahead(*time, to));
@@ -124,6 +126,12 @@ mod tests {
             rise.note_clock("n3", later(third), Instant::ZERO + lag);
             assert_eq!(rise.is_short(), is_short);
         }
+    }
+
+    #[test]
+    fn a_follower_that_already_knows_the_third_clock_sees_that_the_rise_is_short() {
+        assert!(rise(&[SLOW, TRUE_TIME, TRUE_TIME], Span::ZERO).unwrap().is_short());
+        assert!(!rise(&[SLOW, SLOW, TRUE_TIME], Span::ZERO).unwrap().is_short());
     }
 
     #[test]
