@@ -107,12 +107,18 @@ impl Cluster {
         false
     }
 
-    /// Returns a voter without which the others are a quorum.
+    /// Returns a voter without which the others are a quorum. A configuration counts as soon as a
+    /// log has it, so it must be one in those that are not committed yet too.
     fn draw_dispensable_voter(&self, rng: &mut Rng) -> Option<usize> {
-        let members = self.oracle.configs.newest();
         let node = rng.below(self.nodes.len() as u64) as usize;
         let id = self.nodes[node].id;
-        (members.is_voter(id) && members.is_quorum(|voter| voter != id)).then_some(node)
+        let committed = self.oracle.configs.newest();
+        let running = self.nodes.iter().filter_map(|host| host.process.as_ref());
+        let rafts = running.map(|process| process.replica.raft());
+        let pending = rafts.filter(|raft| raft.membership_index() > raft.commit());
+        let mut all = pending.map(|raft| raft.membership()).chain([committed]);
+        let is_dispensable = all.all(|members| members.is_quorum(|voter| voter != id));
+        (committed.is_voter(id) && is_dispensable).then_some(node)
     }
 
     /// Crashes a host, which cannot start again before the true time `until`.
