@@ -21,7 +21,8 @@ use clap::{Args, Subcommand};
 use quorumd_client::{NodeState, ReadOptions, RestoreAnswer, StatusAnswer};
 use quorumd_engine::wire::{BackupBlock, BackupError, BackupHeader, BackupReader};
 use quorumd_supervisor::exit::{FAILED, Failure, SUCCESS, USAGE};
-use quorumd_supervisor::signals::{Signals, ends_waiting, status_of};
+use quorumd_supervisor::retry::unless_signalled;
+use quorumd_supervisor::signals::Signals;
 use quorumd_support::os::{make_stdout_private, time_text};
 use quorumd_support::terminal::{escaped, print_note};
 use serde::Serialize;
@@ -134,16 +135,7 @@ impl Save {
         }
 
         // A signal drops the temporary file, which no later run would remove.
-        let mut signals = Signals::listen()?;
-        let mut save = std::pin::pin!(self.save(session));
-        loop {
-            tokio::select! {
-                saved = &mut save => return saved.map(|()| SUCCESS),
-                signal = signals.next() => if ends_waiting(signal) {
-                    return Ok(status_of(signal));
-                }
-            }
-        }
+        unless_signalled(&mut Signals::listen()?, self.save(session)).await.map(|()| SUCCESS)
     }
 
     async fn print(&self, session: &Session) -> Result<(), Failure> {
