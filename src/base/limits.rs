@@ -327,13 +327,15 @@ pub const PUBLISHED_MAX: usize = 64;
 pub const FILE_KEYS_MAX: usize = 64;
 /// Maximum size of a rendered file in bytes.
 pub const RENDERED_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Maximum number of steps of a template: enough for some thousand keys with a hundred steps each,
-/// and done in well under a second.
-pub const RENDER_FUEL: u64 = 2_000_000;
+/// Maximum number of steps of a template, including the checks of its operands: enough for some
+/// thousand keys with a hundred operations each, and done in well under a second.
+pub const RENDER_FUEL: u64 = 6_000_000;
+/// Maximum memory in bytes of the process that renders templates, including its stack.
+pub const RENDER_MEMORY_BYTES_MAX: u64 = 512 * 1024 * 1024;
+/// Maximum time to parse and render one template.
+pub const RENDER_TIME_MAX: Span = Span::from_secs(10);
 /// Maximum length of a template in bytes.
 pub const TEMPLATE_BYTES_MAX: usize = 256 * 1024;
-/// Maximum number of operators that are chained in one expression of a template.
-pub const TEMPLATE_OPERATORS_MAX: usize = 2_000;
 /// Maximum length in bytes of the name of a rendered file. The temporary file beside it has a name
 /// that is 26 bytes longer, and file systems allow 255.
 pub const RENDERED_NAME_BYTES_MAX: usize = 200;

@@ -4,7 +4,7 @@
 //! operator adds a level. Its compiler takes a time that grows with the square of that depth. The
 //! items of a list are side by side, so a list can have any length.
 
-use quorumd_base::limits::TEMPLATE_OPERATORS_MAX;
+const TEMPLATE_OPERATORS_MAX: usize = 2_000;
 
 use super::source::{pieces, tokens};
 
@@ -55,7 +55,8 @@ fn is_too_deep(code: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorumd_base::limits::{TEMPLATE_BYTES_MAX, TEMPLATE_OPERATORS_MAX};
+    use super::TEMPLATE_OPERATORS_MAX;
+    use quorumd_base::limits::TEMPLATE_BYTES_MAX;
 
     use crate::files::template::check;
 
