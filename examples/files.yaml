@@ -9,8 +9,8 @@
 # `template`, `directory` and `state_directory` may be relative to the directory of this file.
 # Settings after ## are examples or defaults.
 
-# State that survives a restart. Changing this setting requires a restart. The state belongs to an
-# entry's name, so give a second configuration on this host other names, or its own directory.
+# State that survives a restart. Changing this setting requires a restart. An entry's name belongs
+# to one configuration, so give a second one on this host other names, or its own directory.
 ##state_directory: /var/lib/quorumd-files
 
 # Files are written only under these directories.
@@ -28,7 +28,8 @@ files:
     ##owner: quorumd-files
     ##group: quorumd-files
     # File mode, in quotes. Without these three settings, an existing file keeps its owner, group
-    # and mode. A new file belongs to the service, with mode 0640.
+    # and mode. A new file belongs to the service, with mode 0640 and the group of a setgid
+    # directory.
     mode: "0644"
 
   ##environment:
