@@ -1,0 +1,222 @@
+// HTTP/1.1 on the daemon's unix socket.
+//
+// `node:http` needs three times the CPU time for a request, and proxies and test tools patch it.
+
+import {connect, type Socket} from 'node:net';
+import {StringDecoder} from 'node:string_decoder';
+import {setImmediate} from 'node:timers';
+import {Broken, Connect, TimedOut, Unexpected} from './errors.js';
+import {after, now, onAbort} from './wait.js';
+
+const IDLE_CONNECTIONS_MAX = 8;
+// The daemon closes idle connections after 300 s. A write at that moment has an unknown outcome.
+const IDLE_FOR_MAX = 60_000;
+const HEAD_BYTES_MAX = 64 * 1024;
+// The largest messages are changes with 16 MiB of values, which become longer in JSON.
+const MESSAGE_LENGTH_MAX = 128 * 1024 * 1024;
+// All connections read into this buffer, so its bytes are valid only during a callback.
+const RECEIVED = Buffer.allocUnsafe(64 * 1024);
+
+/** One request, and how to read its response. */
+export interface Exchange {
+  bytes: string | Buffer;
+  /** For how long the daemon may send nothing from now on. */
+  silenceMax: () => number;
+  signal: AbortSignal | undefined;
+  /** Gets each line of a successful response. If it throws, the exchange fails with that error. */
+  onLine: ((line: string) => void) | undefined;
+}
+
+/** A response that is still arriving. */
+export class Response {
+  status = 0;
+  isReusable = false;
+  /** The part of the body that was not passed to `onLine`. */
+  body = '';
+  readonly #decoder = new StringDecoder();
+  #unparsed: Buffer | undefined;
+  /** The bytes still to come in the current chunk, or in a body that has no chunks. */
+  #missing = 0;
+  #next: 'head' | 'chunk' | 'trailer' | 'end' = 'head';
+
+  constructor(readonly onLine: Exchange['onLine']) {}
+
+  /** Returns true when the response is complete. */
+  push(received: Buffer): boolean {
+    const data = this.#unparsed ? Buffer.concat([this.#unparsed, received]) : received;
+    this.#unparsed = undefined;
+    let at = 0;
+    while (at < data.length && (this.#missing || this.#next !== 'end')) {
+      if (this.#missing) {
+        const part = data.subarray(at, at + this.#missing);
+        at += part.length;
+        this.#missing -= part.length;
+        this.#takeText(this.#decoder.write(part));
+        continue;
+      }
+
+      const mark = this.#next === 'head' ? '\r\n\r\n' : '\r\n';
+      const end = data.indexOf(mark, at, 'latin1');
+      if (end < 0) {
+        if (data.length - at > HEAD_BYTES_MAX) throw new Unexpected('the headers exceed 64 KiB');
+        this.#unparsed = Buffer.from(data.subarray(at));
+        break;
+      }
+      this.#takeFraming(data.toString('latin1', at, end));
+      at = end + mark.length;
+    }
+    return this.#next === 'end' && !this.#missing;
+  }
+
+  #takeFraming(text: string): void {
+    if (this.#next === 'head') {
+      this.status = number(/^HTTP\/1\.1 (\d{3})/.exec(text), 10, text);
+      // After these statuses, the daemon may not have read the whole request.
+      const isRefused = this.status === 400 || this.status === 413;
+      this.isReusable = !isRefused && !/^connection: *close/im.test(text);
+      this.#missing = Number(/^content-length: *(\d+)/im.exec(text)?.[1] ?? 0);
+      this.#next = /^transfer-encoding: *chunked/im.test(text) ? 'chunk' : 'end';
+    } else if (this.#next === 'trailer') {
+      if (!text) this.#next = 'end';
+    } else if (text) {
+      this.#missing = number(/^([0-9a-f]+)/i.exec(text), 16, text);
+      if (!this.#missing) this.#next = 'trailer';
+    }
+  }
+
+  #takeText(text: string): void {
+    const onLine = this.status < 300 ? this.onLine : undefined;
+    let start = 0;
+    for (let end = text.indexOf('\n'); onLine && end >= 0; end = text.indexOf('\n', start)) {
+      const line = this.body + text.slice(start, end);
+      this.body = '';
+      start = end + 1;
+      if (line.trim()) onLine(line);
+    }
+    this.body += text.slice(start);
+    if (this.body.length > MESSAGE_LENGTH_MAX) throw new Unexpected('a message exceeds 128 MiB');
+  }
+}
+
+function number(match: RegExpExecArray | null, radix: number, text: string): number {
+  if (!match?.[1]) throw new Unexpected(`the response is not HTTP/1.1: ${text.slice(0, 80)}`);
+  return Number.parseInt(match[1], radix);
+}
+
+/** A socket that carries one exchange at a time. */
+class Connection {
+  usedAt = -Infinity;
+  readonly #socket: Socket;
+  #isConnected = false;
+  #onData: ((data: Buffer) => void) | undefined;
+  #onFailure: ((error: unknown) => void) | undefined;
+
+  constructor(path: string) {
+    const callback = (length: number): boolean => {
+      if (this.#onData) this.#onData(RECEIVED.subarray(0, length));
+      else this.close();
+      return true;
+    };
+    this.#socket = connect({path, onread: {buffer: RECEIVED, callback}}).unref();
+    this.#socket.on('connect', () => {
+      this.#isConnected = true;
+    });
+    this.#socket.on('error', cause => this.#onFailure?.(this.#explain(path, cause)));
+    this.#socket.on('close', () =>
+      this.#onFailure?.(new Broken('the daemon closed the connection')),
+    );
+  }
+
+  get isUsable(): boolean {
+    return this.#socket.writable && now() - this.usedAt < IDLE_FOR_MAX;
+  }
+
+  close(): void {
+    this.#socket.destroy();
+  }
+
+  #explain(path: string, cause: Error): Error {
+    if (this.#isConnected) return new Broken(`the connection broke: ${cause.message}`, {cause});
+    const hint = 'is quorumd running, and may this user open its socket?';
+    return new Connect(`cannot reach the daemon at ${path}: ${cause.message}; ${hint}`, {cause});
+  }
+
+  exchange({bytes, silenceMax, signal, onLine}: Exchange): Promise<Response> {
+    return new Promise((resolve, reject) => {
+      const response = new Response(onLine);
+      let cancelTimer = (): void => {};
+      const end = (): void => {
+        this.#onData = this.#onFailure = undefined;
+        cancelTimer();
+        stopListening();
+      };
+      const fail = (error: unknown): void => {
+        end();
+        this.close();
+        reject(error);
+      };
+      const expectData = (): void => {
+        cancelTimer();
+        const limit = silenceMax();
+        // After a blocked event loop, timers run first, although the response may have arrived.
+        const cancel = after(limit, () =>
+          setImmediate(() => {
+            if (cancelTimer !== cancel || this.#onFailure !== fail) return;
+            fail(new TimedOut(`the daemon has sent nothing for ${Math.round(limit)} ms`));
+          }),
+        );
+        cancelTimer = cancel;
+      };
+
+      const stopListening = onAbort(signal, () => fail(signal?.reason));
+      this.#onFailure = fail;
+      this.#onData = data => {
+        try {
+          if (!response.push(data)) return this.#onData && expectData();
+          end();
+          resolve(response);
+        } catch (error) {
+          fail(error);
+        }
+      };
+      expectData();
+      this.#socket.write(bytes);
+    });
+  }
+}
+
+/** The idle connections to one socket. */
+export class Pool {
+  readonly #idle: Connection[] = [];
+
+  constructor(readonly path: string) {}
+
+  async exchange(exchange: Exchange): Promise<Response> {
+    exchange.signal?.throwIfAborted();
+    const idle = this.#takeIdle();
+    const connection = idle ?? new Connection(this.path);
+    let response: Response;
+    try {
+      response = await connection.exchange(exchange);
+    } catch (error) {
+      // The daemon had closed the connection, so it has not received the request.
+      const cause = error instanceof Broken ? (error.cause as {code?: string}) : undefined;
+      if (idle && cause?.code === 'EPIPE') return this.exchange(exchange);
+      throw error;
+    }
+
+    connection.usedAt = now();
+    if (response.isReusable && this.#idle.length < IDLE_CONNECTIONS_MAX)
+      this.#idle.push(connection);
+    else connection.close();
+    return response;
+  }
+
+  #takeIdle(): Connection | undefined {
+    for (let connection = this.#idle.pop(); connection; connection = this.#idle.pop()) {
+      if (connection.isUsable) return connection;
+      connection.close();
+    }
+    return undefined;
+  }
+}
