@@ -23,7 +23,7 @@ jobs:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       # A release has the source package of the installed glibc, and Debian drops old versions.
-      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 libc6-dev python3-venv skopeo
+      - run: apt-get update -qq && apt-get install -qq -y --no-install-recommends iproute2 libc6-dev npm python3-venv skopeo
       - run: packaging/release --without-systemd
       - uses: actions/upload-artifact@v7
         with:

@@ -44,7 +44,7 @@ class Publish(unittest.TestCase):
             "REGISTRY_USER": "publisher",
             "REGISTRY_PASSWORD": "right",
         }
-        for path in ["packaging", "clients/python"]:
+        for path in ["packaging", "clients/node", "clients/python"]:
             shutil.copytree(REPOSITORY / path, self.folder / path)
         for path in ["Cargo.toml", "LICENSE"]:
             shutil.copy(REPOSITORY / path, self.folder)
@@ -74,6 +74,7 @@ class Publish(unittest.TestCase):
             for end in linux-{arch}.tar.gz {arch}.deb py3-none-any.whl; do
                 echo $end >{NAME}-$end
             done
+            echo npm >{NAME}.tgz
             tar --create --gzip --file {NAME}-{arch}.sources.tgz {NAME}-{arch}.deb
             sha256sum * >SHA256SUMS
         """)
@@ -165,7 +166,7 @@ class Publish(unittest.TestCase):
 
     def test_a_tag_must_agree_with_the_tree(self):
         self.assert_refused("the form v1.2.3", PUBLISH.replace(TAG, f"{TAG}-rc1"))
-        for file in ["Cargo.toml", "pyproject.toml"]:
+        for file in ["Cargo.toml", "pyproject.toml", "package.json"]:
             self.assert_refused(f"{file} has the version", PUBLISH.replace(TAG, "v99.0.0"))
         self.shell("sed -i 's/$/ (unreleased)/' CHANGELOG.md")
         self.assert_refused("the tree has changes")

@@ -1,7 +1,7 @@
 """Checks what packaging/release packs. Only the compiler and the trial runs are replaced.
 
 Run it as `python3 -B tests/release/test_files.py`. It needs Debian, skopeo, and the registries of
-apt, cargo and pip. `.ci/systemd` installs the files with the real programs.
+apt, cargo, npm and pip. `.ci/systemd` installs the files with the real programs.
 """
 
 import io
@@ -60,7 +60,7 @@ USED_CLONE = """
     mkdir examples/leader/__pycache__ examples/cluster/secrets
     touch NOTES.md docs/guides/locks.md~ systemd/mine.service packaging/deb/postinst~
     touch examples/leader/__pycache__/leader.pyc examples/cluster/secrets/cluster.secret
-    touch clients/python/src/quorumd/scratch.py
+    touch clients/python/src/quorumd/scratch.py clients/node/src/scratch.ts
 """
 
 
@@ -104,13 +104,14 @@ class Files(unittest.TestCase):
         cls.image = entries((cls.out / f"{NAME}-{ARCH}.image.tar").read_bytes())
         cls.layer = entries(cls.image["layer.tar"].content)
         cls.deb = entries(shell(f"dpkg-deb --fsys-tarfile {NAME}-{ARCH}.deb", cls.out))
+        cls.npm = entries((cls.out / f"{NAME}.tgz").read_bytes())
         cls.notices = [(cls.archive, TOP), (cls.layer, DOC), (cls.deb, DOC)]
 
     def test_the_files_do_not_depend_on_the_umask_the_time_or_untracked_files(self) -> None:
         shell(f"{USED_CLONE}\n{RELEASE}", self.clone)
         again = (self.clone / "target/packages/SHA256SUMS").read_text().splitlines()
         self.assertEqual(again, (self.out / "SHA256SUMS").read_text().splitlines())
-        self.assertEqual(len(again), 5)
+        self.assertEqual(len(again), 6)
 
     def test_a_secret_in_the_clone_of_another_user_is_not_copied(self) -> None:
         script = """
@@ -139,7 +140,7 @@ class Files(unittest.TestCase):
 
     def test_everybody_can_read_the_files_and_only_root_can_change_them(self) -> None:
         volumes = ["etc/quorumd", "run/quorumd", "tmp", "var/lib/quorumd"]
-        for files in [self.archive, self.image, self.layer, self.deb]:
+        for files in [self.archive, self.image, self.layer, self.deb, self.npm]:
             for path, entry in files.items():
                 is_volume = files is self.layer and path in volumes
                 self.assertIn(entry.mode, [0o1777] if is_volume else [0o644, 0o755], path)
@@ -150,6 +151,7 @@ class Files(unittest.TestCase):
         self.assertEqual(self.archive[f"{TOP}/LICENSE"].content, licence)
         self.assertEqual(self.layer[f"{DOC}/copyright"].content, licence)
         self.assertEqual(self.deb[f"{DOC}/copyright"].content, licence)
+        self.assertEqual(self.npm["package/LICENSE"].content, licence)
         with zipfile.ZipFile(self.out / f"{NAME}-py3-none-any.whl") as wheel:
             self.assertEqual(wheel.read(f"{NAME}.dist-info/licenses/LICENSE"), licence)
 
@@ -197,6 +199,12 @@ class Files(unittest.TestCase):
         # With an empty home, cargo finds no crate outside of the sources.
         resolve = "cargo metadata --frozen --format-version=1"
         shell(f"CARGO_HOME={home}/empty {resolve}", home / "quorumd")
+
+    def test_the_node_client_has_its_code_and_types_and_no_dependencies(self) -> None:
+        manifest = json.loads(self.npm["package/package.json"].content)
+        self.assertNotIn("dependencies", manifest)
+        for path in [*manifest["exports"]["."].values(), "README.md"]:
+            self.assertIn(os.path.normpath(f"package/{path}"), self.npm)
 
     def test_operators_get_the_changelog(self) -> None:
         for entry in [self.archive[f"{TOP}/CHANGELOG.md"], self.deb[f"{DOC}/CHANGELOG.md"]]:
