@@ -1,0 +1,3 @@
+module quorumd
+
+go 1.19
