@@ -1,7 +1,7 @@
 // Live configuration in Java 11 or newer. Prints all keys below app/ as they change.
 //
 // Java's HTTP client cannot use a unix socket, so enable the daemon's loopback port first:
-// docs/guides/applications.md#connect
+// docs/guides/plain-requests.md#connect
 //
 //     java examples/config/Config.java http://127.0.0.1:7401
 

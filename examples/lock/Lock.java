@@ -1,7 +1,7 @@
 // A lock in Java 11 or newer. Start several copies, and they take turns.
 //
 // Java's HTTP client cannot use a unix socket, so enable the daemon's loopback port first:
-// docs/guides/applications.md#connect
+// docs/guides/plain-requests.md#connect
 //
 //     java examples/lock/Lock.java http://127.0.0.1:7401
 

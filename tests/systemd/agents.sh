@@ -9,7 +9,7 @@ billed_tokens() { journal web4 -u billing | sed -n 's/^billing with token //p'; 
 # Installs and starts the program and the unit of the guide for applications.
 start_billing() {
     local MACHINES=web4
-    put_file /opt/shop/billing.py "$(recipe guides/applications.md billing.py)"
+    put_file /opt/shop/billing.py "$(recipe guides/plain-requests.md billing.py)"
     put_file billing.service "$(recipe guides/applications.md billing.service)"
     inside web4 useradd --system shop
     inside web4 systemctl enable --quiet --now billing

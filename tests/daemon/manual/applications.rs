@@ -1,5 +1,5 @@
-//! Runs the code of docs/guides/applications.md, and the recipes of other pages that build on it. A
-//! block that begins with `# NAME` is the file `NAME`.
+//! Runs the code of docs/guides/applications.md and docs/guides/plain-requests.md, and the recipes
+//! of other pages that build on it. A block that begins with `# NAME` is the file `NAME`.
 
 use std::fs;
 use std::path::Path;
@@ -14,7 +14,8 @@ use crate::support::harness::{
 };
 use crate::support::http::ask;
 
-const PAGE: &str = "docs/guides/applications.md";
+pub(super) const PAGE: &str = "docs/guides/applications.md";
+const PLAIN: &str = "docs/guides/plain-requests.md";
 
 /// Returns a page's code blocks in one language.
 pub(super) fn blocks(page: &str, language: &str) -> Vec<String> {
@@ -24,7 +25,7 @@ pub(super) fn blocks(page: &str, language: &str) -> Vec<String> {
 }
 
 /// Starts one node, and writes the page's Python files into the cluster's directory.
-fn start_host() -> Cluster {
+pub(super) fn start_host() -> Cluster {
     let cluster = Cluster::with(&Options { size: Some(1), ..Options::default() });
     write_recipes(&cluster);
     cluster
@@ -38,14 +39,16 @@ fn with_recipes(check: impl Fn(&Cluster)) {
 }
 
 pub(super) fn write_recipes(cluster: &Cluster) {
-    for block in [PAGE, "docs/reference/streams.md"].iter().flat_map(|it| blocks(it, "python")) {
+    for block in
+        [PAGE, PLAIN, "docs/reference/streams.md"].iter().flat_map(|it| blocks(it, "python"))
+    {
         let name = block.lines().next().unwrap().strip_prefix("# ").expect("a file name");
         fs::write(cluster.directory.path().join(name), &block).unwrap();
     }
 }
 
 /// Returns a command that finds the page's files, the Python package and the daemon.
-fn on_host(cluster: &Cluster, name: &str) -> Command {
+pub(super) fn on_host(cluster: &Cluster, name: &str) -> Command {
     let mut command = Command::new(name);
     command.envs(python::interpreter().get_envs().map(|(name, value)| (name, value.unwrap())));
     command.env("QUORUMD_SOCKET", cluster.socket(0)).current_dir(cluster.directory.path());
@@ -84,30 +87,10 @@ for line in sys.argv[1].splitlines():
         assert response, line
 "#;
     with_recipes(|cluster| {
-        let exchanges = blocks(PAGE, "text");
-        assert_eq!(exchanges.len(), 5);
+        let exchanges = blocks(PLAIN, "text");
+        assert_eq!(exchanges.len(), 6);
         run(on_host(cluster, "python3").args(["-c", SCRIPT, &exchanges.concat()]));
     });
-}
-
-#[test]
-fn fetch_of_node_reaches_the_socket() {
-    if !has(&["node"]) {
-        return;
-    }
-    let Some(modules) = std::env::var_os("QUORUMD_NODE_MODULES") else {
-        return report_missing("QUORUMD_NODE_MODULES names no folder with npm's package undici");
-    };
-    let cluster = start_host();
-    let directory = cluster.directory.path();
-    let [script] = blocks(PAGE, "js").try_into().unwrap();
-    fs::write(directory.join("lock.mjs"), script).unwrap();
-    std::os::unix::fs::symlink(modules, directory.join("node_modules")).unwrap();
-
-    let said = run(on_host(&cluster, "node").arg("lock.mjs"));
-    let lock = cluster.nodes[0].get("/v1/locks/order-17").json();
-    let holder = lock["holders"].get(0).unwrap_or(&lock["history"][0]);
-    assert_eq!(said, format!("200 {}\n", holder["token"]));
 }
 
 #[test]
@@ -210,7 +193,7 @@ with concurrent.futures.ThreadPoolExecutor(4) as pool:
 /// `work` fails at its first call.
 fn check_recipe(script: &str) {
     const PRELUDE: &str = r#"
-import billing, instances, report
+import billing, instances, quorumd, report
 from unittest.mock import Mock
 class Rounds:
     def __init__(self, left, between=lambda: None): self.left, self.between = left, between
@@ -230,9 +213,11 @@ billing.print = report.print = work
 #[test]
 fn job_is_repeated_after_an_exception_but_not_by_the_next_leader() {
     const SCRIPT: &str = r"
+def three_rounds(leadership):
+    report.schedule(Mock(wraps=leadership, lost=Mock(side_effect=[None, None, None, True])))
 for now in 600, 1199, 1200, 1199:
     report.time = Mock(time=lambda: now)
-    report.run(Rounds(3))
+    report.client.candidate('report').run(three_rounds, grace=2, ttl=3600)
 assert [it.args[1] for it in work.mock_calls] == [600, 600, 1200], work.mock_calls
 ";
     check_recipe(SCRIPT);
@@ -260,11 +245,11 @@ assert seen == [False, True, True], seen
 #[test]
 fn replaced_scheduler_records_nothing() {
     const SCRIPT: &str = r"
-def take_over(*_, **__):
-    token = billing.call('GET', '/v1/elections/report')['leader']['token']
-    billing.call('DELETE', f'/v1/elections/report?token={token}')
-work.side_effect = take_over
-report.run(Rounds(1))
+import unittest
+work.side_effect = lambda *_, **__: report.client.resign('report', step.token)
+step = report.client.candidate('report').step(3600, wait=60)
+leadership = Mock(fence=step.fence)
+unittest.TestCase().assertRaises(quorumd.LockNotHeld, report.report_if_due, leadership)
 assert work.called and billing.call('GET', '/v1/kv/jobs/report') is None
 ";
     check_recipe(SCRIPT);
@@ -274,15 +259,61 @@ assert work.called and billing.call('GET', '/v1/kv/jobs/report') is None
 fn overtaken_holder_issues_no_number() {
     const SCRIPT: &str = r"
 import invoices, unittest
-def overtaken(*request):
-    invoices.call, response = billing.call, billing.call(*request)
+client = invoices.client
+def overtaken(key):
+    invoices.client, record = client, client.get(key)
     token = billing.call('GET', '/v1/locks/shop/invoices')['holders'][0]['token']
     billing.call('DELETE', f'/v1/locks/shop/invoices?token={token}')
     assert invoices.next_number() == 1
-    return response
-invoices.call = overtaken
-unittest.TestCase().assertRaisesRegex(OSError, 'lock_not_held', invoices.next_number)
+    return record
+invoices.client = Mock(wraps=client, get=overtaken)
+unittest.TestCase().assertRaises(quorumd.LockNotHeld, invoices.next_number)
 assert invoices.next_number() == 2
+";
+    check_recipe(SCRIPT);
+}
+
+#[test]
+fn each_migration_is_applied_once_although_a_former_holder_commits_late() {
+    const SCRIPT: &str = r"
+import concurrent.futures, migrations, sqlite3, threading
+def connect():
+    db = sqlite3.connect('shop.db', timeout=600)
+    db.execute('PRAGMA synchronous = OFF')
+    return db
+def replica():
+    db = connect()
+    db.set_trace_callback(lambda _: has_begun.set())
+    migrations.migrate(db)
+
+former, has_begun = connect(), threading.Event()
+for statement in [migrations.LOCK, 'CREATE TABLE migrations (version INT PRIMARY KEY)',
+                  migrations.MIGRATIONS[0], 'INSERT INTO migrations VALUES (0)']:
+    former.execute(statement)
+with concurrent.futures.ThreadPoolExecutor(5) as pool:
+    replicas = [pool.submit(replica) for _ in range(5)]
+    has_begun.wait(60)
+    former.commit()
+    for it in replicas: it.result()
+assert former.execute('SELECT * FROM migrations').fetchall() == [(0,), (1,)]
+former.execute('SELECT note FROM orders')
+";
+    check_recipe(SCRIPT);
+}
+
+#[test]
+fn settings_follow_each_change_and_skip_what_is_no_text() {
+    const SCRIPT: &str = r"
+import settings, threading, time
+threading.Thread(target=settings.follow, daemon=True).start()
+assert settings.loaded.wait(60) and settings.values == {}
+billing.call('PUT', '/v1/kv/shop/logo', b'\xff')
+for greeting in 'hi', 'welcome':
+    billing.call('PUT', '/v1/kv/shop/greeting', greeting)
+    give_up = time.monotonic() + 60
+    while settings.values != {'shop/greeting': greeting}:
+        assert time.monotonic() < give_up, settings.values
+        time.sleep(0.01)
 ";
     check_recipe(SCRIPT);
 }

@@ -4,7 +4,6 @@
 
 mod consumers;
 mod faults;
-mod go_package;
 mod languages;
 mod leaders;
 mod lock_and_config;

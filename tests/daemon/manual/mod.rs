@@ -7,4 +7,5 @@ mod image;
 mod metrics;
 pub mod pods;
 pub mod readme;
+mod three_calls;
 pub mod tutorial;

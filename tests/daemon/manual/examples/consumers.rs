@@ -331,9 +331,7 @@ macro_rules! under_all_events {
 }
 
 under_all_events! {
-    long_go: "go",
     long_java: "java",
-    long_node: "mjs",
     long_python_package: "blocking",
     long_python_package_with_asyncio: "asyncio",
     long_recipe_of_the_guide: "guide",

@@ -1,4 +1,4 @@
-//! Builds and starts the examples that exist in five languages. Each is named by its Java class.
+//! Builds and starts the examples that exist in several languages. Each is named by its Java class.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -9,8 +9,8 @@ use crate::support::harness::{Cluster, Port};
 use crate::support::sidecar::add_loopback_port;
 
 /// The languages, as file name extensions.
-pub const LANGUAGES: [&str; 5] = ["java", "sh", "py", "mjs", "go"];
-pub const PROGRAMS: &[&str] = &["bash", "curl", "jq", "python3", "node", "go", "javac", "java"];
+pub const LANGUAGES: [&str; 3] = ["java", "sh", "py"];
+pub const PROGRAMS: &[&str] = &["bash", "curl", "jq", "python3", "javac", "java"];
 
 fn source(class: &str, language: &str) -> PathBuf {
     let name = class.to_lowercase();
@@ -35,14 +35,6 @@ pub fn compile(cluster: &Cluster, classes: &[&str], language: &str) {
         let mut javac = Command::new("javac");
         javac.args(["-J-XX:TieredStopAtLevel=1", release, "-Xlint", "-Werror", "-d", "."]);
         run(javac.args(classes.iter().map(|class| source(class, "java"))).current_dir(built));
-    } else if language == "go" {
-        for class in classes {
-            let source = source(class, "go");
-            let mut go = Command::new("go");
-            go.args(["build", "-ldflags=-s -w", "-o"]).arg(built.join(class)).arg(&source);
-            // Go looks for the module of a program in the working directory.
-            run(go.env("GOCACHE", built.join("cache")).current_dir(source.parent().unwrap()));
-        }
     }
 }
 
@@ -72,8 +64,6 @@ pub fn on_socket(cluster: &Cluster, node: usize, class: &str, language: &str) ->
     let mut command = match language {
         "sh" => script("bash"),
         "py" => script("python3"),
-        "mjs" => script("node"),
-        "go" => Command::new(built.join(class)),
         _ => {
             let mut java = Command::new("java");
             java.args(["-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", ".", class]);

@@ -1,4 +1,5 @@
-//! Runs the five programs of `examples/leader/` in one election, while they and their daemons fail.
+//! Runs five copies of the programs of `examples/leader/` in one election, while they and their
+//! daemons fail.
 
 use std::cell::Cell;
 use std::time::UNIX_EPOCH;
@@ -16,7 +17,8 @@ struct Step {
     begin: u128,
     end: u128,
     token: u64,
-    language: &'static str,
+    /// The language and the node, which tell the copies apart.
+    copy: (&'static str, usize),
 }
 
 struct Candidate {
@@ -45,7 +47,7 @@ impl Candidate {
             let left = u128::try_from(left.parse::<i64>().unwrap()).ok()?;
             let token = token.parse().unwrap();
             let end = self.ended.get().min(begin + left);
-            Some(Step { begin, end, token, language: self.language })
+            Some(Step { begin, end, token, copy: (self.language, self.node) })
         };
         self.group.said().lines().filter_map(parse).collect()
     }
@@ -72,7 +74,7 @@ fn start(cluster: &mut Cluster) -> Vec<Candidate> {
         let group = Group::start(&mut on_socket(cluster, node, "Leader", language));
         Candidate { language, node, group, ended: Cell::new(u128::MAX) }
     };
-    LANGUAGES.into_iter().zip([0, 1, 1, 2, 2]).map(start).collect()
+    LANGUAGES.into_iter().cycle().zip([0, 1, 1, 2, 2]).map(start).collect()
 }
 
 /// Waits until one of the candidates begins a step, and returns its index.
@@ -89,7 +91,7 @@ fn check_steps(candidates: &[Candidate]) {
     for (index, earlier) in steps.iter().enumerate() {
         for later in &steps[index + 1..] {
             assert!(earlier.token <= later.token, "the token fell: {earlier:?}, {later:?}");
-            if earlier.language != later.language {
+            if earlier.copy != later.copy {
                 assert!(earlier.end <= later.begin, "two leaders: {earlier:?}, {later:?}");
                 assert!(earlier.token < later.token, "a shared token: {earlier:?}, {later:?}");
             }

@@ -50,7 +50,7 @@ fn standby_prints_one_short_line_for_each_change() {
     }
     let cluster = &Cluster::prepare(&Options { size: Some(1), ..Options::default() });
     let leaders = LANGUAGES.map(|language| ("Leader", language));
-    let consumers = ["java", "py", "mjs", "go"].map(|language| ("Consumer", language));
+    let consumers = ["java", "py"].map(|language| ("Consumer", language));
     let examples = [&leaders[..], &consumers].concat();
     for (class, language) in &examples {
         compile(cluster, &[class], language);
