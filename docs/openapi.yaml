@@ -797,6 +797,8 @@ paths:
           The body takes only `slots`, `mode` and `info`.
         - With `lease`, or with `"bind": "process"`: a single JSON document. With `lease`, the
           header `Accept: application/x-ndjson` requests a stream instead.
+        - With `"bind": "none"`: a stream, which `Accept` must name. Its messages name a new lease,
+          which the caller renews and revokes. Closing the stream does not leave the queue.
         - Otherwise: a stream. The daemon releases the lock when the connection closes.
 
         Status 200 means that the caller holds the lock, unless it passes `detach` or names a stream
@@ -823,7 +825,7 @@ paths:
           in: query
           description: With `for`, extend the timed lock that has this token.
           schema: {$ref: "#/components/schemas/Number"}
-        - {$ref: "#/components/parameters/pid"}
+        - {$ref: "#/components/parameters/entry_pid"}
         - {$ref: "#/components/parameters/detach"}
       requestBody:
         content:
@@ -835,6 +837,8 @@ paths:
           headers:
             Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
             Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+            Quorumd-Watches-Pid: {$ref: "#/components/headers/Quorumd-Watches-Pid"}
+            Quorumd-Pid-Ignored: {$ref: "#/components/headers/Quorumd-Pid-Ignored"}
           content:
             application/json:
               schema:
@@ -974,6 +978,8 @@ paths:
 
         - With `lease`, or with `"bind": "process"`: a single JSON document. With `lease`, the
           header `Accept: application/x-ndjson` requests a stream instead.
+        - With `"bind": "none"`: a stream, which `Accept` must name. Its messages name a new lease,
+          which the caller renews and revokes. Closing the stream does not leave the queue.
         - Otherwise: a stream. The daemon ends the candidacy when the connection closes.
 
         Status 200 means that the caller leads, unless it passes `detach` or names a stream in
@@ -987,6 +993,7 @@ paths:
       parameters:
         - {$ref: "#/components/parameters/timeout"}
         - {$ref: "#/components/parameters/Idempotency-Key"}
+        - {$ref: "#/components/parameters/entry_pid"}
         - {$ref: "#/components/parameters/detach"}
       requestBody:
         content:
@@ -998,6 +1005,8 @@ paths:
           headers:
             Quorumd-Revision: {$ref: "#/components/headers/Quorumd-Revision"}
             Quorumd-Epoch: {$ref: "#/components/headers/Quorumd-Epoch"}
+            Quorumd-Watches-Pid: {$ref: "#/components/headers/Quorumd-Watches-Pid"}
+            Quorumd-Pid-Ignored: {$ref: "#/components/headers/Quorumd-Pid-Ignored"}
           content:
             application/json:
               schema: {$ref: "#/components/schemas/HeldAnswer"}
@@ -2390,6 +2399,14 @@ components:
         A request that fails or is interrupted can remove a waiting entry, and the next one then
         enters at the end of the queue.
       schema: {type: boolean}
+    entry_pid:
+      name: pid
+      in: query
+      description: >-
+        A process whose exit releases the queue entry: the number of the caller or its ancestor. Use
+        it only for fenced or idempotent work. Without `for`, it can also be `self`, and the request
+        needs a stream in `Accept`, and either `lease` or `"bind": "none"`.
+      schema: {type: string, pattern: "^(self|[0-9]+)$"}
     lease_pid:
       name: pid
       in: query
@@ -2416,6 +2433,12 @@ components:
       description: The epoch that the revision belongs to. A restored backup starts a new epoch.
       schema: {type: integer, format: int64}
       example: 1
+    Quorumd-Watches-Pid:
+      description: For a stream with `pid`, whether the exit of that process releases the entry.
+      schema: {type: boolean}
+    Quorumd-Pid-Ignored:
+      description: Why `pid` was ignored, for people. The entry then lasts as long as its lease.
+      schema: {type: string}
     ETag:
       description: The revision that last changed the key, in double quotes.
       schema: {type: string}
@@ -2546,7 +2569,7 @@ components:
       - {"bind":"process","info":"backup of db1","mode":"exclusive","pid":4711,"slots":3,"ttl":"10s","wait":"30s"}
       - {"lease":"1f","wait":"0s"}
       properties:
-        bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`."}
+        bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the new lease alive. `none` needs a stream. Default: `connection`."}
         info: {"description":"A description for people, which others can read.","type":["string","null"]}
         lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The id of an existing lease under which to hold the lock. Default: a new lease, which `ttl`, `bind` and `pid` describe."}
         mode: {"anyOf":[{"$ref":"#/components/schemas/Mode"},{"type":"null"}],"description":"The mode in which to hold the lock. Default: `exclusive`."}
@@ -2780,7 +2803,7 @@ components:
       - {"bind":"process","info":"web1","pid":4711,"ttl":"10s","value":"10.0.0.1:8080","wait":"30s"}
       - {"lease":"1f","value_base64":"/w=="}
       properties:
-        bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`."}
+        bind: {"anyOf":[{"$ref":"#/components/schemas/Bind"},{"type":"null"}],"description":"Determines what keeps the new lease alive. `none` needs a stream. Default: `connection`."}
         info: {"description":"A description for people, which others can read.","type":["string","null"]}
         lease: {"anyOf":[{"$ref":"#/components/schemas/HexId"},{"type":"null"}],"description":"The id of an existing lease under which to campaign. Default: a new lease, which `ttl`, `bind`, `pid` and `info` describe."}
         pid: {"description":"With `\"bind\": \"process\"`: the pid of the process. Default: the process that made the connection.","format":"int64","maximum":4294967295,"minimum":0,"type":["integer","null"]}

@@ -266,7 +266,7 @@ pub struct AcquireRequest {
     /// Time to live of the new lease, from `1s` to `24h`. Default: `10s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<DurationText>,
-    /// Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`.
+    /// Determines what keeps the new lease alive. `none` needs a stream. Default: `connection`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bind: Option<Bind>,
     /// With `"bind": "process"`: the pid of the process. Default: the process that made the
@@ -302,7 +302,7 @@ pub struct CampaignRequest {
     pub lease: Option<HexId>,
     /// Time to live of the new lease, from `1s` to `24h`. Default: `10s`.
     pub ttl: Option<DurationText>,
-    /// Determines what keeps the new lease alive: `connection` or `process`. Default: `connection`.
+    /// Determines what keeps the new lease alive. `none` needs a stream. Default: `connection`.
     pub bind: Option<Bind>,
     /// With `"bind": "process"`: the pid of the process. Default: the process that made the
     /// connection.

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use quorumd_base::{Index, Instant, LeaseId, Term, log, mutant, write_lock};
 
+use super::leases::released::ReleasedLeases;
 use super::{Action, Replica, View, audit};
 use crate::raft::{Entry, Payload};
 use crate::state::{Applied, Bind, Command, LeaseChange, Operation, Outcome, StateMachine};
@@ -85,7 +86,9 @@ impl Replica {
         };
 
         let takeovers = audit::takeovers(&command, &view.machine);
+        let released = ReleasedLeases::target(&command.operation, &view.machine);
         let mut applied = view.machine.apply(index, term, stamp, &command);
+        view.released.note(released, &view.machine);
         if !self.follow_format(view.machine.format()) || !self.check_sole_daemon(&view.machine) {
             return false;
         }

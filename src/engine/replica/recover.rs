@@ -15,6 +15,7 @@ use super::history::starts::Starts;
 use super::lag::Lag;
 use super::leases::LeaseRecords;
 use super::leases::keepalives::Keepalives;
+use super::leases::released::ReleasedLeases;
 use super::leases::time_left::LeaseTimes;
 use super::leases::timed::claims::OpenClaims;
 use super::members::Members;
@@ -108,7 +109,8 @@ impl Replica {
         let leases = LeaseRecords::of(&machine, now);
         let mut claims = OpenClaims::default();
         claims.assume_unseen(&machine, now);
-        let view = View { machine, history, promises: Promises::default(), claims, removed: None };
+        let (promises, released) = (Promises::default(), ReleasedLeases::default());
+        let view = View { machine, history, promises, claims, released, removed: None };
 
         let mut replica = Self {
             node,

@@ -3,6 +3,7 @@
 
 use quorumd_base::{DRAINED_KEY, LeaseId};
 
+use super::leases::released::ReleasedLeases;
 use super::leases::timed::claims::OpenClaims;
 use super::{Promises, Removal, RequestError, UnavailableReason};
 use crate::state::StateMachine;
@@ -19,6 +20,8 @@ pub struct View {
     pub promises: Promises,
     /// For each timed lock: which daemons may have unfinished grants.
     pub(crate) claims: OpenClaims,
+    /// The leases that have just ended because their queue entry was released.
+    pub(crate) released: ReleasedLeases,
     /// Set when this node is no longer a member. Its state no longer changes, and must not be
     /// served.
     pub removed: Option<Removal>,

@@ -134,6 +134,7 @@ impl Call {
             Relay::Again | Relay::Renew | Relay::Step | Relay::Probe => true,
             Relay::Lock => self.param("token").is_some() || self.is_timed_waiter(),
             Relay::Once
+            | Relay::Elect
             | Relay::Lease
             | Relay::Revoke
             | Relay::Unlock

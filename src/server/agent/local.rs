@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use super::forward::{Call, Reply};
 use super::linger::Intent;
 use super::uplink::{Health, Uplink};
-use super::{Grants, leases, locks, steps};
+use super::{Grants, entries, leases, locks, steps};
 use crate::api::routes::route::{Relay, Usage};
 use crate::host::{AccessRules, Caller, Subject};
 use crate::sidecar::http::body::{RequestBody, check_headers, read as read_body};
@@ -334,7 +334,10 @@ impl Agent {
             }
             Relay::Step => steps::respond(grants, workers, caller, name, call).await,
             Relay::Probe => steps::probe(grants, &call).await,
-            Relay::Lock if call.param("for").is_none() => Ok(uplink.forward(&call).await?.0),
+            Relay::Elect => entries::forward(grants, uplink, caller, call).await,
+            Relay::Lock if call.param("for").is_none() => {
+                entries::forward(grants, uplink, caller, call).await
+            }
             Relay::Lock | Relay::Unlock => {
                 locks::respond(grants, workers, caller, name, call).await
             }
@@ -381,6 +384,7 @@ impl Agent {
         let reply = self.uplink.forward_release(call, take_over).await?;
         if has_ended(reply.status()) {
             self.grants.watched_leases.forget(lease);
+            self.grants.watched_locks.forget_lease(lease);
             self.grants.linger.note_end(lease, &self.uplink);
         }
         Ok(reply)

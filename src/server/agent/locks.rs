@@ -104,7 +104,7 @@ impl Drop for OpenRequest<'_> {
     }
 }
 
-/// `POST` with `for`, and `DELETE`, of `/v1/locks/{name}`
+/// `POST /v1/locks/{name}` with `for`, and `DELETE` of a lock or an election
 pub(super) async fn respond(
     grants: &Grants,
     workers: &Arc<Workers>,
@@ -119,6 +119,7 @@ pub(super) async fn respond(
         let reply = locks.uplink.forward_release(&call, take_over).await?;
         if let Some(token) = token.filter(|_| reply.status().is_success()) {
             locks.released(token);
+            grants.watched_locks.forget_token(token);
         }
         return Ok(reply);
     }

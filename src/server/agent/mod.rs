@@ -21,6 +21,7 @@
 mod candidate_file;
 mod candidates;
 mod dial;
+mod entries;
 mod file_writer;
 mod forward;
 mod interruption;
@@ -51,6 +52,7 @@ pub use self::local::Sockets;
 use crate::pki::{AgentToken, Urgency};
 use crate::sidecar::inherited;
 use crate::sidecar::watched_leases::WatchedLeases;
+use crate::sidecar::watched_locks::WatchedLocks;
 use crate::sidecar::workers::Dependents;
 use candidates::Candidates;
 use file_writer::FileWriter;
@@ -83,6 +85,7 @@ struct Grants {
     /// Knows the leases that callers renew themselves.
     linger: Linger,
     watched_leases: WatchedLeases,
+    watched_locks: WatchedLocks,
     files: Arc<FileWriter>,
     /// True if an earlier agent has used the directory, and may have made grants.
     has_predecessor: bool,
@@ -142,6 +145,7 @@ pub async fn serve(
     let (locks, linger, requested) = (Locks::new(uplink.clone()), Linger::default(), Notify::new());
     let grants = Arc::new(Grants {
         watched_leases: WatchedLeases::default(),
+        watched_locks: WatchedLocks::default(),
         candidates,
         locks,
         linger,

@@ -58,6 +58,8 @@ pub const PID_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-pid");
 /// [`PidFields`], in place of `pid` in the grant or keepalive of a lease. The agent watches the
 /// process only if the member's response has `watches_pid` set.
 pub const LEASE_PID_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-lease-pid");
+/// Marks the release of a queue entry whose process has exited, for the history of its holders.
+pub const EXITED_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-exited");
 /// A [`StepOrder`] in a request to `/v1/lead`, and a [`StepNote`] in its response.
 pub const STEP_HEADER: HeaderName = HeaderName::from_static("quorumd-agent-step");
 

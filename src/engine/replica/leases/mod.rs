@@ -34,6 +34,7 @@ mod latency;
 #[cfg(test)]
 mod model_test;
 pub(super) mod promises;
+pub(super) mod released;
 pub(super) mod renewal_times;
 pub(super) mod restart;
 #[cfg(test)]
@@ -65,8 +66,8 @@ use crate::replica::leases::renewal_times::RenewalTimes;
 use crate::replica::requests::admission::ReceivedKeepalive;
 use crate::replica::{PromiseState, Replica, RequestError, Ticket, UnavailableReason, View};
 use crate::state::{
-    Applied, Bind, Lease, LeaseChange, Operation, Outcome, QueueName, Refusal, StateMachine,
-    parse_queue_key,
+    Applied, Bind, Lease, LeaseChange, LeaseKind, Operation, Outcome, QueueName, Refusal,
+    StateMachine, parse_queue_key,
 };
 use crate::wire::{KeepaliveAnswer, KeepaliveRequest, PeerMessage};
 
@@ -429,9 +430,11 @@ impl Replica {
 
     /// Removes the waiters whose connections ended with an earlier boot of this node. The lock
     /// holders among those callers stay until their leases expire, because they may still work.
+    /// So does a waiter that renews its lease itself, because it will repeat its request.
     fn cancel_former_waiters(&mut self) {
         let view = read_lock(&self.view);
         let former = view.machine.leases().filter(|it| it.node == self.node && it.boot < self.boot);
+        let former = former.filter(|it| it.kind() != LeaseKind::Plain);
         for lease in former.filter(|it| it.owned_by_place && it.process.is_none()) {
             if lease.keys.len() == 1
                 && let Some(key) = lease.keys.first()

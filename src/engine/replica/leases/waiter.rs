@@ -86,7 +86,8 @@ impl Waiter {
 
         // The end of a lease also removes its queue entry, so the lease is checked first.
         let Some(lease) = view.machine.lease(self.lease) else {
-            return Standing::Lost(Loss::LeaseEnded);
+            let was_released = view.released.contains(self.lease);
+            return Standing::Lost(if was_released { Loss::Released } else { Loss::LeaseEnded });
         };
         let Some(position) = position else {
             // Another request under the same lease may have fetched the new token.

@@ -39,6 +39,7 @@ use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::{StoreVersion, json};
 use crate::sidecar::http::stream::Body;
 use crate::sidecar::watched_leases::WatchedLeases;
+use crate::sidecar::watched_locks::WatchedLocks;
 use crate::sidecar::workers::Workers;
 use scans::Scans;
 use services::Services;
@@ -65,6 +66,7 @@ pub struct Context {
     pub grants: Arc<Grants>,
     pub workers: Arc<Workers>,
     pub watched_leases: WatchedLeases,
+    pub watched_locks: WatchedLocks,
     /// The services that may have to leave this host while it is behind.
     pub handovers: Arc<Handovers>,
     pub new_records: Arc<NewRecords>,
@@ -121,6 +123,7 @@ impl Context {
             workers: Arc::new(Workers::new(grants.clone())),
             grants,
             watched_leases: WatchedLeases::default(),
+            watched_locks: WatchedLocks::default(),
             handovers: Arc::default(),
             new_records: Arc::default(),
             poll_cache: Arc::default(),

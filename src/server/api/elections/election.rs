@@ -38,7 +38,7 @@ const POLL_PARAMETERS: &[&str] = &["consistency", "min_revision", "watch", "wait
 /// `POST /v1/elections/{name}`
 pub(crate) async fn campaign(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let queue = request.queue(QueueKind::Election)?;
-    let head = Head::of(&request)?;
+    let head = Head::of(context, &request, QueueKind::Election)?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     let payload: CampaignRequest =
         body::json(request.body, context.options.request_bytes_max).await?;

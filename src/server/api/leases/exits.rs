@@ -4,13 +4,13 @@
 //! same rights as the caller's own `DELETE`, because anybody who may renew a lease can send `pid`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use http::{Response, StatusCode};
+use http::Response;
 use quorumd_base::{LeaseId, Span, limits};
 use quorumd_engine::state::{Bind, Operation};
 
 use crate::api::context::Context;
+use crate::api::queues::exits::{pause_before_retry, prepare_for_exit};
 use crate::api::rights::permit::Requester;
 use crate::host::{Process, RequiredRight, Subject};
 use crate::sidecar::http::params::Params;
@@ -20,8 +20,6 @@ use crate::sidecar::http::stream::Body;
 use crate::sidecar::protocol::{LEASE_PID_HEADER, PidFields, read_header};
 use crate::sidecar::watched_leases::LeaseProcess;
 
-/// The pause between two attempts of a revocation.
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
 const IN_QUEUE: &str = "a lock, an election or a barrier uses the lease, or one of its keys ends \
                         with its id, as the locks of etcd's clients do";
 
@@ -81,14 +79,7 @@ impl PidRequest {
             Some(found) => found.ttl,
         };
 
-        // The control group of a process cannot be read after its exit.
-        let rules = context.services.host.access();
-        if context.agent.is_none()
-            && rules.list().any(|it| it.unit.is_some() || it.cgroup.is_some())
-        {
-            subject.facts();
-        }
-
+        prepare_for_exit(context, &subject);
         let revocation = revoke_patiently(context.clone(), subject, lease);
         let on_exit = move || drop(tokio::spawn(revocation));
         context.watched_leases.watch(lease, ttl.as_duration(), process, on_exit);
@@ -112,15 +103,10 @@ pub(in crate::api) async fn report(context: &Context, request: ApiRequest) -> Ap
 async fn revoke_patiently(context: Arc<Context>, subject: Arc<Subject>, lease: LeaseId) {
     let exists = || context.node.view().machine.lease(lease).is_some();
     while exists() {
-        let Err(error) = revoke_idle(&context, &subject, lease, limits::TIMEOUT_DEFAULT).await
-        else {
-            return;
-        };
-        let status = error.into_response().status();
-        if !status.is_server_error() && status != StatusCode::TOO_MANY_REQUESTS {
+        let revoked = revoke_idle(&context, &subject, lease, limits::TIMEOUT_DEFAULT).await;
+        if !pause_before_retry(revoked.err()).await {
             return;
         }
-        tokio::time::sleep(RETRY_PAUSE).await;
     }
 }
 

@@ -228,6 +228,7 @@ pub(crate) async fn revoke(context: &Context, request: ApiRequest) -> ApiResult 
         Outcome::Revoked { revoked: 0, .. } => Err(ApiError::lease_not_found()),
         Outcome::Revoked { revision, .. } => {
             context.watched_leases.forget(lease);
+            context.watched_locks.forget_lease(lease);
             let response = RevokeAnswer { lease: HexId(lease.get()), revision: revision.get() };
             Ok(json(StatusCode::OK, &response, context.stamp(revision)))
         }

@@ -27,7 +27,7 @@ use crate::sidecar::http::room::in_turn;
 /// `POST /v1/barriers/{name}`
 pub(crate) async fn enter(context: &Arc<Context>, request: ApiRequest) -> ApiResult {
     let queue = request.queue(QueueKind::Barrier)?;
-    let head = Head::of(&request)?;
+    let head = Head::of(context, &request, QueueKind::Barrier)?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     let payload: BarrierRequest =
         body::json(request.body, context.options.request_bytes_max).await?;

@@ -26,7 +26,7 @@ pub(crate) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     }
 
     let queue = request.queue(QueueKind::Lock)?;
-    let head = Head::of(&request)?;
+    let head = Head::of(context, &request, QueueKind::Lock)?;
     let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
 
     let payload: AcquireRequest =

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use quorumd_base::{LeaseId, Span, limits};
 use quorumd_client::messages::Bind as BindView;
 use quorumd_engine::replica::RequestEnd;
-use quorumd_engine::state::{Bind, IdempotencyKey, NewLease};
+use quorumd_engine::state::{
+    Bind, IdempotencyKey, LeaseKind, NewLease, QueueName, parse_queue_key,
+};
 
 use crate::api::context::Context;
 use crate::api::tables::bound::ReleaseGuard;
@@ -110,6 +112,15 @@ pub fn key_of_bound_lease(
     process: Option<&Process>,
 ) -> Option<IdempotencyKey> {
     Some(KeyScope::Process(process?).narrow(key?))
+}
+
+/// Returns true if a request with `"bind": "none"` has created this lease for its entry in this
+/// queue, and the lease is in no other queue.
+pub fn is_renewed_for(context: &Context, lease: LeaseId, queue: &QueueName) -> bool {
+    let view = context.node.view();
+    let Some(lease) = view.machine.lease(lease) else { return false };
+    let queues = lease.keys.iter().filter_map(|key| Some(parse_queue_key(key)?.0));
+    lease.owned_by_place && lease.kind() == LeaseKind::Plain && queues.eq([queue.clone()])
 }
 
 /// Returns the process that lists show for a request. Nothing else may rely on it, because an agent

@@ -19,6 +19,7 @@ use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::json;
+use crate::sidecar::protocol::EXITED_HEADER;
 
 /// Waits until the state is as new as the request requires, and returns the queue to show.
 pub async fn requested_queue(
@@ -93,22 +94,55 @@ pub async fn remove_place(
     let token = token(&params, parameter)?;
     let timeout = params.timeout()?;
     let idempotency = request.idempotency()?;
-    let permit = context.permit(&request.subject, vec![use_queue(&queue)])?;
     let requester =
         Requester { subject: &request.subject, idempotency: idempotency.as_ref(), timeout };
-    let started = Instant::now();
-    context.check_release(&requester, &queue, token).await?;
-    if request.takeover_by().is_none() {
-        context.check_not_shared(&queue, token)?;
-    }
-    let timeout = requester.since(started).timeout;
 
-    let operation = Operation::Release { queue, token, by: Some(request.subject.uid()) };
-    let outcome =
-        context.node.submit_as(request.takeover_by(), operation, idempotency, timeout).await;
+    let releaser = if context.agent.is_some() && request.parts.headers.contains_key(EXITED_HEADER) {
+        Releaser::Exit
+    } else if request.takeover_by().is_some() {
+        Releaser::Operator
+    } else {
+        Releaser::Caller
+    };
+    Ok((token, release_entry(context, &requester, &queue, token, releaser).await?))
+}
+
+/// Who releases a queue entry. All need the same rights.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Releaser {
+    Caller,
+    /// A caller that says that it ends the entry of another program.
+    Operator,
+    /// A sidecar, after the exit of the process in `pid`.
+    Exit,
+}
+
+/// Removes an entry from its queue, and returns the store's revision afterwards.
+pub(super) async fn release_entry(
+    context: &Context,
+    requester: &Requester<'_>,
+    queue: &QueueName,
+    token: Token,
+    releaser: Releaser,
+) -> Result<Revision, ApiError> {
+    let permit = context.permit(requester.subject, vec![use_queue(queue)])?;
+    let started = Instant::now();
+    context.check_release(requester, queue, token).await?;
+    if releaser != Releaser::Operator {
+        context.check_not_shared(queue, token)?;
+    }
+    let Requester { subject, idempotency, timeout } = requester.since(started);
+
+    let by = (releaser != Releaser::Exit).then(|| subject.uid());
+    let operator = by.filter(|_| releaser == Releaser::Operator);
+    let operation = Operation::Release { queue: queue.clone(), token, by };
+    let outcome = context.node.submit_as(operator, operation, idempotency.cloned(), timeout).await;
     let outcome = outcome.map_err(|error| context.name_reservation(&permit, error))?;
     match context.accepted_outcome(outcome)? {
-        Outcome::Released { revision } => Ok((token, revision)),
+        Outcome::Released { revision } => {
+            context.watched_locks.forget_token(token);
+            Ok(revision)
+        }
         other => Err(idempotency_conflict(&other)),
     }
 }

@@ -8,6 +8,7 @@
 //! | binds to its process | one response | outlives the request |
 //! | names a lease, as the supervisor does | one response, or a stream by `Accept` | outlives it |
 //! | names a lease, with `detach` | one response at once | outlives it, as does a waiting one |
+//! | renews a new lease (`"bind": "none"`) | a stream | outlives it, as does a waiting one |
 //!
 //! Many callers take status 200 for the grant. So the stream of a lock or an election begins while
 //! its caller waits only if that caller has named a stream in `Accept`.
@@ -18,19 +19,22 @@ use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::{LeaseId, Revision, Span, Token, limits};
 use quorumd_client::messages::{
-    BarrierReadyAnswer, Bind as BindView, DurationText, HeldAnswer, HexId,
+    BarrierReadyAnswer, Bind as BindView, Code, DurationText, HeldAnswer, HexId,
 };
 use quorumd_engine::replica::{
     Loss, Promise, PromiseState, Reporting, RequestEnd, RequestError, Standing, Waiter,
 };
 use quorumd_engine::state::{
-    Acquire, Bind, Holder, IdempotencyKey, Mode, Operation, Outcome, QueueKind, QueueName, Refusal,
-    WaitPolicy,
+    Acquire, Bind, Holder, IdempotencyKey, Mode, NewLease, Operation, Outcome, QueueKind,
+    QueueName, Refusal, WaitPolicy,
 };
 use tokio::time::Instant;
 
 use super::changes::Changes;
-use super::new_lease::{bind, follow_process, key_of_bound_lease, new_lease, target};
+use super::exits::{named_process, release_on_exit};
+use super::new_lease::{
+    bind, follow_process, is_renewed_for, key_of_bound_lease, listed_pid, new_lease, target,
+};
 use super::validity::valid_for;
 use crate::api::context::Context;
 use crate::api::context::views::named_holders;
@@ -46,6 +50,9 @@ use crate::sidecar::http::problem::{ApiError, ApiResult, NamedHolders, idempoten
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json, stamp};
 use crate::sidecar::http::stream::{Body, Framing};
+use crate::sidecar::key_scope::KeyScope;
+use crate::sidecar::watched_leases::LeaseProcess;
+use crate::sidecar::workers::NamedPid;
 
 /// The longest time for which a request sleeps without looking at its queue entry.
 const SLEEP_MAX: Span = Span::from_secs(3_600);
@@ -85,20 +92,31 @@ pub struct Head {
     wants_stream: bool,
     /// True if the queue entry waits without its request.
     is_detached: bool,
+    /// The process in the query parameter `pid`, whose exit releases the queue entry.
+    watched: LeaseProcess,
+    /// The process that lists show for a new lease that the caller renews.
+    listed_pid: Option<u32>,
     connection: Arc<Activity>,
     account: Account,
 }
 
 impl Head {
     /// Reads the head of a request.
-    pub fn of(request: &ApiRequest) -> Result<Self, ApiError> {
-        let params = request.params(&["detach"])?;
+    pub fn of(context: &Context, request: &ApiRequest, kind: QueueKind) -> Result<Self, ApiError> {
+        let params = match kind {
+            QueueKind::Barrier => request.params(&["detach"])?,
+            QueueKind::Election | QueueKind::Lock => request.params(&["detach", "pid"])?,
+        };
+        let watched = named_process(context, request, &params)?;
+        let scope = KeyScope::of_pid(watched.process(), &request.caller, &params);
         Ok(Self {
             caller: request.caller.clone(),
             subject: request.subject.clone(),
             timeout: params.timeout()?,
             is_detached: params.flag("detach")?,
-            idempotency: request.idempotency()?,
+            idempotency: request.idempotency()?.map(|key| scope.narrow(key)),
+            listed_pid: watched.pid().or(listed_pid(context, request, &NamedPid::Absent)),
+            watched,
             framing: Framing::of(&request.parts.headers),
             wants_stream: Framing::is_stream_requested(&request.parts.headers),
             connection: request.connection.clone(),
@@ -110,7 +128,7 @@ impl Head {
 /// Joins a queue, waits until the request is granted, and responds.
 pub async fn acquire(
     context: &Arc<Context>,
-    head: Head,
+    mut head: Head,
     request: QueueRequest,
     permit: AccessPermit,
 ) -> ApiResult {
@@ -118,6 +136,27 @@ pub async fn acquire(
         return enter_detached(context, head, request, permit).await;
     }
 
+    let watched = std::mem::replace(&mut head.watched, LeaseProcess::Absent);
+    let is_bound = request.lease.is_none() && request.bind != Some(BindView::None);
+    if is_bound && !matches!(watched, LeaseProcess::Absent) {
+        return Err(ApiError::invalid(
+            "the query parameter \"pid\" is for a lease that you renew: send \"bind\": \"none\" or \
+             \"lease\"",
+        ));
+    }
+    let on_exit = release_on_exit(context.clone(), head.subject.clone(), request.queue.clone());
+    let own_context = context.clone();
+    let response = async move { enter_and_respond(&own_context, head, request, permit).await };
+    context.watched_locks.serve(watched, response, |body| body, on_exit).await
+}
+
+/// Responds with a stream, or once when the request is granted.
+async fn enter_and_respond(
+    context: &Arc<Context>,
+    head: Head,
+    request: QueueRequest,
+    permit: AccessPermit,
+) -> ApiResult {
     let slot = context.stream_slot(head.caller.uid)?;
     let framing = head.framing;
     let connection = head.connection.clone();
@@ -201,6 +240,8 @@ pub async fn hold(
         framing: Framing::Ndjson,
         wants_stream: false,
         is_detached: false,
+        watched: LeaseProcess::Absent,
+        listed_pid: None,
         connection,
         account,
     };
@@ -225,8 +266,8 @@ async fn enter(
     let (holder, process) = holder(context, &head, &request)?;
 
     // A barrier has no holder, and must not count a participant again for its retry.
-    let key = match holder {
-        Holder::New(_) if request.queue.kind != QueueKind::Barrier => {
+    let key = match &holder {
+        Holder::New(new) if new.bind != Bind::None && request.queue.kind != QueueKind::Barrier => {
             key_of_bound_lease(head.idempotency, process.as_deref())
         }
         Holder::New(_) | Holder::Existing(_) => head.idempotency,
@@ -242,16 +283,15 @@ async fn enter(
     if let Some(lease) = named
         && (head.wants_stream || may_be_bound(&lease))
     {
-        confirm(context, lease, requester.since(started).timeout).await?;
+        confirm(context, lease, &request.queue, requester.since(started).timeout).await?;
     }
 
-    // Without a lease of the caller or a process, only the open connection keeps the queue entry.
-    let outlives_request = matches!(holder, Holder::Existing(_)) || process.is_some();
-    let is_stream = !outlives_request || (head.wants_stream && process.is_none());
+    let tenure = Tenure::of(context, &holder, &request.queue);
+    let is_stream = tenure == Tenure::Request || (head.wants_stream && process.is_none());
 
     let requested_at = Instant::now();
     let wait = request.wait.map(|wait| wait.0);
-    let operation = Operation::Acquire(Acquire {
+    let acquire = Acquire {
         queue: request.queue.clone(),
         holder,
         slots: request.slots,
@@ -261,19 +301,9 @@ async fn enter(
             Some(wait) if wait.is_zero() => WaitPolicy::Try,
             _ => WaitPolicy::Wait,
         },
-    });
-
-    let submitted = context.submit_guarded(&requester.since(started), operation).await;
-    let (outcome, guard) = submitted.map_err(|error| context.name_reservation(&permit, error))?;
-    if let (QueueKind::Barrier, Outcome::Refused(Refusal::LockHeld { holders })) =
-        (request.queue.kind, &outcome)
-    {
-        return Err(ApiError::barrier_incomplete(holders.len() as u64, request.slots));
-    }
-    let (lease, token, revision) = match context.accepted_outcome(outcome)? {
-        Outcome::Acquired { lease, token, revision, .. } => (lease, token, revision),
-        other => return Err(idempotency_conflict(&other)),
     };
+    let Entered { lease, token, revision, guard } =
+        submit(context, &requester.since(started), &permit, acquire, tenure).await?;
 
     let waiter = Waiter {
         queue: request.queue,
@@ -295,16 +325,103 @@ async fn enter(
         requested_at,
         timeout: head.timeout,
         process,
-        outlives_request,
+        tenure,
     };
     Ok((waiting, guard, revision))
 }
 
+/// For how long a queue entry stays, unless it is released or its lease ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Tenure {
+    /// It ends with its request, because only the open connection keeps its lease.
+    Request,
+    /// A waiter leaves when its request ends, and a holder stays.
+    OnceGranted,
+    /// A waiter stays too. Its lease was created for this entry, and expires unless the caller
+    /// renews it. A retry through any node may rely on the entry, so no request cleans up.
+    Lease,
+}
+
+impl Tenure {
+    fn of(context: &Context, holder: &Holder, queue: &QueueName) -> Self {
+        match holder {
+            Holder::Existing(lease) if is_renewed_for(context, *lease, queue) => Self::Lease,
+            Holder::New(new) if new.bind == Bind::None => Self::Lease,
+            Holder::New(new) if new.bind == Bind::Connection => Self::Request,
+            Holder::Existing(_) | Holder::New(_) => Self::OnceGranted,
+        }
+    }
+}
+
+/// The outcome of the write that joins a queue.
+struct Entered {
+    lease: LeaseId,
+    token: Token,
+    revision: Revision,
+    guard: ReleaseGuard,
+}
+
+/// Submits the write that joins a queue.
+async fn submit(
+    context: &Context,
+    requester: &Requester<'_>,
+    permit: &AccessPermit,
+    acquire: Acquire,
+    tenure: Tenure,
+) -> Result<Entered, ApiError> {
+    let started = Instant::now();
+    let (queue, slots) = (acquire.queue.clone(), acquire.slots);
+    let has_new_lease = matches!(acquire.holder, Holder::New(_));
+    let operation = Operation::Acquire(acquire);
+    let submitted = if tenure == Tenure::Lease {
+        context.submit(requester, None, operation).await.map(|it| (it, context.bound.idle()))
+    } else {
+        context.submit_guarded(requester, operation).await
+    };
+
+    let (outcome, guard) = submitted.map_err(|error| context.name_reservation(permit, error))?;
+    if let (QueueKind::Barrier, Outcome::Refused(Refusal::LockHeld { holders })) =
+        (queue.kind, &outcome)
+    {
+        return Err(ApiError::barrier_incomplete(holders.len() as u64, slots));
+    }
+    let outcome = context.accepted_outcome(outcome)?;
+    let Outcome::Acquired { lease, token, revision, .. } = outcome else {
+        return Err(idempotency_conflict(&outcome));
+    };
+
+    // A retry gets the lease of the first request, which may have gone to another node. The request
+    // for a timed lock has the same fingerprint.
+    if tenure == Tenure::Lease && has_new_lease {
+        if context.node.view().machine.lease(lease).is_some_and(|it| it.is_timed) {
+            return Err(idempotency_conflict(&outcome));
+        }
+        let confirmed = confirm(context, lease, &queue, requester.since(started).timeout).await;
+        confirmed.map_err(|error| match error.code() {
+            Code::LeaseNotFound => error,
+            _ => ApiError::outcome_unknown(
+                "the request is in the queue, but its lease could not be confirmed: retry with the \
+                 same Idempotency-Key",
+            ),
+        })?;
+    }
+    Ok(Entered { lease, token, revision, guard })
+}
+
 /// Confirms a lease for which this node has no deadline yet. Without a deadline, the caller cannot
 /// be told how long its queue entry is valid. Fails for a lease that is bound on another host.
-async fn confirm(context: &Context, lease: LeaseId, timeout: Span) -> Result<(), ApiError> {
-    // An agent may have renewed the lease through other members since it last used this one.
-    let is_current = |it: Promise| context.agent.is_none() || it.state == PromiseState::Active;
+async fn confirm(
+    context: &Context,
+    lease: LeaseId,
+    queue: &QueueName,
+    timeout: Span,
+) -> Result<(), ApiError> {
+    let is_current = |it: Promise| match context.agent {
+        // An agent may have renewed the lease through other members since it last used this one.
+        Some(_) => it.state == PromiseState::Active,
+        // After an outage, a waiter renews its lease only once it has a stream again.
+        None => !it.is_ending() || !is_renewed_for(context, lease, queue),
+    };
     if context.node.promise(lease).is_some_and(is_current)
         || context.node.keepalive(lease, timeout).await?.is_some()
     {
@@ -354,16 +471,26 @@ fn holder(
     }
 
     let bind = bind(context, request.bind.unwrap_or(BindView::Connection), request.pid)?;
-    if bind == Bind::None {
+    let process = target(&head.caller, bind, request.pid)?;
+    let ttl = request.ttl.map(params::span);
+    let lease = new_lease(&head.caller, ttl, bind, request.info.clone(), process.as_deref())?;
+    if bind != Bind::None {
+        return Ok((Holder::New(lease), process));
+    }
+
+    if request.queue.kind == QueueKind::Barrier {
         return Err(ApiError::invalid(
             "\"bind\": to use keepalives, create a lease first and pass it in \"lease\"",
         ));
     }
-
-    let process = target(&head.caller, bind, request.pid)?;
-    let ttl = request.ttl.map(params::span);
-    let lease = new_lease(&head.caller, ttl, bind, request.info.clone(), process.as_deref())?;
-    Ok((Holder::New(lease), process))
+    // Only a stream can tell a waiter which lease it must renew.
+    if !head.wants_stream {
+        return Err(ApiError::invalid(
+            "\"bind\": \"none\" needs a stream: send \"Accept: application/x-ndjson\", or create a \
+             lease first and pass it in \"lease\"",
+        ));
+    }
+    Ok((Holder::New(NewLease { pid: head.listed_pid, ..lease }), None))
 }
 
 /// A queue entry, and the request that waits for it.
@@ -379,8 +506,7 @@ pub(super) struct Waiting {
     timeout: Span,
     /// The process that the lease is bound to.
     process: Option<Arc<Process>>,
-    /// True if the queue entry, once it is granted, stays in the queue when the request ends.
-    pub(super) outlives_request: bool,
+    pub(super) tenure: Tenure,
 }
 
 impl Waiting {
@@ -485,7 +611,7 @@ impl Waiting {
         let (requester, operation) = (self.permit.requester(self.timeout), self.waiter.requeue());
 
         // Under the caller's own lease, the guard names the token instead of the lease.
-        let outcome = if self.outlives_request && self.process.is_none() {
+        let outcome = if self.tenure == Tenure::OnceGranted && self.process.is_none() {
             let (outcome, renewed) = self.context.submit_guarded(&requester, operation).await?;
             std::mem::replace(guard, renewed).end(RequestEnd::HandedOver);
             outcome

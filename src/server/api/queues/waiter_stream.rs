@@ -13,7 +13,7 @@ use tokio::time::{Duration, Instant};
 use super::changes::{Changes, Ending};
 use super::progress::Progress;
 use super::validity::{ENDED, LeaseReport, UNCONFIRMED, report_due, takeover, wait_for_deadline};
-use super::waiter::{Observed, RELEASED, Waiting};
+use super::waiter::{Observed, RELEASED, Tenure, Waiting};
 use crate::api::tables::bound::ReleaseGuard;
 use crate::node::Topic;
 use crate::sidecar::http::connection::Activity;
@@ -49,7 +49,7 @@ impl Waiting {
 
         if let Standing::Held(_) | Standing::Ready(_) = seen.standing {
             self.context.metrics.held(self.waiter.queue.kind, self.requested_at.elapsed());
-            if self.outlives_request {
+            if self.tenure != Tenure::Request {
                 guard.end(RequestEnd::HandedOver);
             }
         }
@@ -78,7 +78,7 @@ impl Waiting {
             match changes.next(next_check).await {
                 Ok(()) => seen = self.observe(),
                 // The caller still holds the lock.
-                Err(ending) if self.outlives_request => {
+                Err(ending) if self.tenure != Tenure::Request => {
                     return sender.send(error(ending.failure, framing)).await;
                 }
                 // The caller may still be working, so the lock is not released before the deadline.

@@ -102,7 +102,9 @@ pub enum Relay {
     Revoke,
     /// Keeps track of a timed lock. `Again` for its extensions and waiters, and otherwise `Once`.
     Lock,
-    /// `Once`, and forgets a timed lock.
+    /// `Once`, and watches the process in `pid`, as `Lock` does without `for`.
+    Elect,
+    /// `Once`, and forgets a timed lock, or the process of a queue entry.
     Unlock,
     /// `Again`, in the name of the caller's candidate.
     Step,
@@ -174,9 +176,9 @@ pub const ROUTES: &[Route] = routes! {
     DELETE "/v1/locks/{*rest}"            Rules         Hold   Unlock lock::release;
     GET    "/v1/elections"                Rules         Read   Again  election::list;
     GET    "/v1/elections/{*rest}"        Rules         Read   Again  election::get;
-    POST   "/v1/elections/{*rest}"        Rules         Enter  Once   election::campaign;
+    POST   "/v1/elections/{*rest}"        Rules         Enter  Elect  election::campaign;
     PUT    "/v1/elections/{*rest}"        Rules         Write  Once   election::proclaim;
-    DELETE "/v1/elections/{*rest}"        Rules         Hold   Once   election::resign;
+    DELETE "/v1/elections/{*rest}"        Rules         Hold   Unlock election::resign;
     GET    "/v1/lead/{*rest}"             Rules         Read   Probe  elections::get;
     POST   "/v1/lead/{*rest}"             Rules         Step   Step   elections::request_step;
     DELETE "/v1/lead/{*rest}"             Rules         Hold   Step   elections::leave;

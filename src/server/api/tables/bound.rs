@@ -50,6 +50,11 @@ impl ReleaseGuards {
         Self { shared }
     }
 
+    /// Returns a guard that ends nothing, for a queue entry that outlasts its request.
+    pub fn idle(&self) -> ReleaseGuard {
+        ReleaseGuard { shared: self.shared.clone(), guarded: None, connection: None }
+    }
+
     /// Submits an operation that creates a lease or a queue entry. Returns the outcome and the
     /// guard. If this future is dropped, the guard is dropped as soon as the outcome is known.
     pub fn submit(

@@ -49,8 +49,15 @@ pub(crate) fn for_path(path: &str) -> Option<String> {
 }
 
 /// Returns advice for a query parameter that does not exist here.
-pub(super) fn for_parameter(name: &str) -> Option<&'static str> {
+pub(super) fn for_parameter(path: &str, name: &str) -> Option<&'static str> {
+    let is_election = path.starts_with("/v1/elections/") || path.starts_with("/v1/lead/");
     Some(match name {
+        "ttl" if path.starts_with("/v1/locks/") => {
+            "use POST /v1/locks/NAME?for=5s for a lock that ends after that time"
+        }
+        "ttl" | "for" if is_election => {
+            "use POST /v1/lead/NAME?for=5s&id=RANDOM to lead for that time"
+        }
         "recurse" | "recursive" => "use /v1/kv?prefix=PREFIX",
         "keys" | "separator" => "use GET /v1/kv?prefix=PREFIX&keys_only=true",
         "raw" => "GET /v1/kv/KEY returns the raw value without it",

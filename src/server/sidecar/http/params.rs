@@ -26,6 +26,15 @@ pub struct Params<'a> {
 impl<'a> Params<'a> {
     /// Parses a query. The request may use the parameters in `allowed`, and `timeout`.
     pub fn parse(query: Option<&'a str>, allowed: &[&str]) -> Result<Self, ApiError> {
+        Self::parse_at("", query, allowed)
+    }
+
+    /// Like [`parse`](Self::parse), with advice that suits the request's path.
+    pub fn parse_at(
+        path: &str,
+        query: Option<&'a str>,
+        allowed: &[&str],
+    ) -> Result<Self, ApiError> {
         let mut pairs: Vec<(&str, Cow<'a, [u8]>)> = Vec::new();
         for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
@@ -33,7 +42,8 @@ impl<'a> Params<'a> {
                 let known = [&["timeout"], allowed].concat().join(", ");
                 let detail =
                     format!("unknown query parameter {name:?}; this request accepts: {known}");
-                return Err(ApiError::invalid(detail).with_advice(foreign::for_parameter(name)));
+                let advice = foreign::for_parameter(path, name);
+                return Err(ApiError::invalid(detail).with_advice(advice));
             }
             if pairs.iter().any(|(known, _)| *known == name) {
                 return Err(ApiError::invalid(format!("query parameter {name:?} occurs twice")));

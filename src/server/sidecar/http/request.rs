@@ -77,7 +77,7 @@ impl ApiRequest {
 
     /// Reads the query parameters of a request whose handler reads the conditional headers.
     pub fn conditional_params(&self, allowed: &[&str]) -> Result<Params<'_>, ApiError> {
-        Params::parse(self.parts.uri.query(), allowed)
+        Params::parse_at(self.parts.uri.path(), self.parts.uri.query(), allowed)
     }
 
     /// Returns true if the query has this parameter, whether or not the handler accepts it.
