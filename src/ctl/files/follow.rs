@@ -15,9 +15,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::failure::Failure;
 use super::options::PublishOptions;
-use super::publisher::Publisher;
+use super::publisher::{Publisher, WRITER_PATIENCE};
 use super::state_file::StateFile;
 use super::status::Status;
+use super::writers::Writers;
 
 /// Longest time between two turns: a rendered file may have been changed by another program.
 pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -26,6 +27,8 @@ pub(super) const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_secs(1), ID
 const SETTLE_PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 /// Least time between two turns of a published directory. Each turn lists all its keys.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
+/// Longest time between two turns while a writer has a file open.
+const WRITER_PAUSE: Duration = Duration::from_secs(2);
 /// Turns that `--once` gives an entry whose files are still being written.
 const ONCE_TURNS_MAX: usize = 20;
 
@@ -38,6 +41,8 @@ pub(super) enum Next {
     Dispute,
     /// The end of a write: a file or a key has just changed.
     Settle,
+    /// The end of the wait for a writer that has a file open.
+    Writer,
 }
 
 /// The work of one published directory.
@@ -48,8 +53,14 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    pub(super) fn new(name: &str, client: Client, entry: PublishOptions, note: StateFile) -> Self {
-        let publisher = Publisher::new(name, client.clone(), entry, note);
+    pub(super) fn new(
+        name: &str,
+        client: Client,
+        entry: PublishOptions,
+        note: StateFile,
+        writers: Writers,
+    ) -> Self {
+        let publisher = Publisher::new(name, client.clone(), entry, note, writers);
         Self { name: name.to_owned(), client, publisher }
     }
 
@@ -68,6 +79,10 @@ impl Entry {
                     IDLE_MAX
                 }
                 Ok(Next::Settle) => settle.pause(),
+                Ok(Next::Writer) => {
+                    settle = SETTLE_PAUSES;
+                    WRITER_PAUSE
+                }
                 Ok(Next::Dispute) | Err(_) => retry.pause(),
             };
             let is_disputed = turn == Ok(Next::Dispute);
@@ -89,21 +104,21 @@ impl Entry {
 
     /// Brings the entry up to date once.
     pub(super) async fn once(mut self, status: &Status) {
-        let mut turn = self.publisher.turn().await;
-        for _ in 1..ONCE_TURNS_MAX {
-            if turn != Ok(Next::Settle) {
-                break;
+        // Writers that take turns must not keep the command from ending.
+        let deadline = Instant::now() + WRITER_PATIENCE + WRITER_PAUSE;
+        let mut turns_left = ONCE_TURNS_MAX;
+        let failure = loop {
+            match self.publisher.turn().await {
+                Ok(Next::Writer) if Instant::now() < deadline => {}
+                Ok(Next::Settle) if turns_left > 1 => turns_left -= 1,
+                Ok(Next::Settle | Next::Writer) => {
+                    break Some("the files keep changing".to_owned().into());
+                }
+                turn => break self.failure(turn),
             }
             sleep(SETTLE_PAUSES.clone().pause()).await;
-            turn = self.publisher.turn().await;
-        }
-        status.set(
-            &self.name,
-            match turn {
-                Ok(Next::Settle) => Some("the files keep changing".to_owned().into()),
-                turn => self.failure(turn),
-            },
-        );
+        };
+        status.set(&self.name, failure);
     }
 
     /// Returns why the entry is not up to date after this turn.

@@ -15,6 +15,7 @@ use quorumd_client::messages::JumpsAnswer;
 use serde::{Deserialize, Serialize};
 
 use super::publish_rule::{Hash, KeyNow, Written, is_ours};
+use super::published_directory::{ACCEPTED_MARK, PublishedDirectory};
 
 /// Most earlier contents that are remembered of one file.
 const EARLIER_CONTENTS_MAX: usize = 16;
@@ -67,6 +68,28 @@ fn push_newest(hashes: &mut Vec<Hash>, hash: Hash) {
 impl Note {
     pub(super) fn new(prefix: String, directory: (u64, u64)) -> Self {
         Self { prefix, directory: Some(directory), ..Self::default() }
+    }
+
+    /// Returns true if this is the noted directory, or one that has a noted file.
+    pub(super) fn describes(&self, directory: &PublishedDirectory) -> bool {
+        self.directory == Some(directory.identity)
+            || self.files.keys().any(|name| directory.has(name))
+    }
+
+    /// Fails if nothing shows that the noted files were removed, rather than unmounted. The other
+    /// files of such a directory must not be published either, or it would become the noted one.
+    pub(super) fn check_mounted(&self, directory: &PublishedDirectory) -> Result<(), String> {
+        if self.files.is_empty() || self.describes(directory) || directory.is_accepted {
+            return Ok(());
+        }
+        let is_empty = directory.files.is_empty() && directory.present.is_empty();
+        Err(format!(
+            "{} {} another directory than before, as if its file system were not mounted; its keys \
+             stay. To publish it as it is and give up those keys, create the file {}",
+            directory.path.display(),
+            if is_empty { "is empty and" } else { "has none of the published files and is" },
+            directory.path.join(ACCEPTED_MARK).display()
+        ))
     }
 
     /// Returns true if the noted revisions are those of this cluster and epoch.

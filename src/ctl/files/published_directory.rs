@@ -7,11 +7,14 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorumd_base::limits;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, open, openat, statat};
 use rustix::io::Errno;
+
+/// A file of this name says that its directory is the right one, and no bare mount point.
+pub(super) const ACCEPTED_MARK: &str = ".quorumd-accept";
 
 /// Changes whenever the content of a file changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +25,7 @@ pub(super) struct Stamp {
     changed: (i64, u64),
 }
 
-/// The reason why something with a valid name cannot be published.
+/// The reason why something cannot be published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Obstacle {
     #[error("a directory")]
@@ -35,18 +38,28 @@ pub(super) enum Obstacle {
     TooLong,
 }
 
+impl Obstacle {
+    /// Returns true if the thing has a content that its owner expects to be published.
+    pub(super) fn hides_content(self) -> bool {
+        matches!(self, Self::Link | Self::TooLong)
+    }
+}
+
 /// An open directory and the names in it.
 #[derive(Debug)]
 pub(super) struct PublishedDirectory {
     directory: OwnedFd,
+    pub(super) path: PathBuf,
     /// Device and inode, which tell this directory from another one at the same path.
     pub(super) identity: (u64, u64),
     /// Files that can be published.
     pub(super) files: BTreeMap<String, Stamp>,
     /// Valid names of things that cannot be published. Their keys are left alone.
     pub(super) present: BTreeMap<String, Obstacle>,
-    /// One line for each file whose name is not valid.
-    pub(super) skipped: Vec<String>,
+    /// One line for each file or link whose name is not valid.
+    pub(super) misnamed: Vec<String>,
+    /// True if the directory has the [`ACCEPTED_MARK`].
+    pub(super) is_accepted: bool,
 }
 
 impl PublishedDirectory {
@@ -59,30 +72,24 @@ impl PublishedDirectory {
 
         let mut listed = Self {
             directory,
+            path: path.to_owned(),
             identity: (stat.st_dev, stat.st_ino),
             files: BTreeMap::new(),
             present: BTreeMap::new(),
-            skipped: Vec::new(),
+            misnamed: Vec::new(),
+            is_accepted: false,
         };
         for entry in Dir::read_from(&listed.directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let name = entry.file_name().to_bytes();
+            listed.is_accepted |= name == ACCEPTED_MARK.as_bytes();
             // These are hidden files, unfinished files, and backups of editors.
             if name.starts_with(b".") || name.ends_with(b"~") {
                 continue;
             }
 
-            match publishable_name(name) {
-                Some(name) => listed.add(name).map_err(failed)?,
-                None => {
-                    let name = String::from_utf8_lossy(name).escape_debug().to_string();
-                    let most = limits::PUBLISHED_NAME_BYTES_MAX;
-                    let wanted = "letters, digits, \".\", \"_\" and \"-\"";
-                    listed.skipped.push(format!("{name}: the name must have 1 to {most} {wanted}"));
-                }
-            }
-
-            let count = listed.files.len() + listed.present.len() + listed.skipped.len();
+            listed.add(name).map_err(failed)?;
+            let count = listed.files.len() + listed.present.len() + listed.misnamed.len();
             if count > limits::PUBLISHED_FILES_MAX {
                 let most = limits::PUBLISHED_FILES_MAX;
                 return Err(format!("{} has more than {most} files", path.display()));
@@ -96,24 +103,36 @@ impl PublishedDirectory {
         self.files.contains_key(name) || self.present.contains_key(name)
     }
 
-    fn add(&mut self, name: &str) -> Result<(), Errno> {
+    fn add(&mut self, name: &[u8]) -> Result<(), Errno> {
         let stat = match statat(&self.directory, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(stat) => stat,
             Err(Errno::NOENT) => return Ok(()),
             Err(error) => return Err(error),
         };
-        let most = limits::VALUE_BYTES_MAX;
         let obstacle = match FileType::from_raw_mode(stat.st_mode) {
-            FileType::RegularFile if stat.st_size <= most as i64 => {
-                self.files.insert(name.to_owned(), Stamp::of(&stat));
-                return Ok(());
-            }
-            FileType::RegularFile => Obstacle::TooLong,
-            FileType::Symlink => Obstacle::Link,
-            FileType::Directory => Obstacle::Directory,
-            _ => Obstacle::Special,
+            FileType::RegularFile if stat.st_size <= limits::VALUE_BYTES_MAX as i64 => None,
+            FileType::RegularFile => Some(Obstacle::TooLong),
+            FileType::Symlink => Some(Obstacle::Link),
+            FileType::Directory => Some(Obstacle::Directory),
+            _ => Some(Obstacle::Special),
         };
-        self.present.insert(name.to_owned(), obstacle);
+
+        match (publishable_name(name), obstacle) {
+            (Some(name), None) => {
+                self.files.insert(name.to_owned(), Stamp::of(&stat));
+            }
+            (Some(name), Some(obstacle)) => {
+                self.present.insert(name.to_owned(), obstacle);
+            }
+            // This is a directory such as `lost+found`.
+            (None, Some(obstacle)) if !obstacle.hides_content() => {}
+            (None, _) => {
+                let name = String::from_utf8_lossy(name).escape_debug().to_string();
+                let most = limits::PUBLISHED_NAME_BYTES_MAX;
+                let wanted = "letters, digits, \".\", \"_\" and \"-\"";
+                self.misnamed.push(format!("{name}: the name must have 1 to {most} {wanted}"));
+            }
+        }
         Ok(())
     }
 

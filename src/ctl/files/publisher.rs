@@ -1,9 +1,9 @@
 //! Keeps keys equal to the files of one directory.
 //!
-//! - A file is published after two turns have found it unchanged, so that no half-written file is
-//!   published.
-//! - An unreadable directory deletes no key. Neither does an empty one with another inode: its file
-//!   system is probably not mounted.
+//! - A file is published after two turns have found it unchanged, and not while a writer has it
+//!   open (`writers.rs`), so that no half-written file is published.
+//! - An unreadable directory deletes no key. Neither does one with another inode and none of the
+//!   published files: its file system is probably not mounted.
 //! - The note about a write is on disk before the write. After a crash, the publisher still knows
 //!   its own keys, and deletes no others.
 //! - The right to write the keys is enough. Without the right to read them, the publisher knows
@@ -30,10 +30,14 @@ use super::publish_note::Note;
 use super::publish_rule::{
     Hash, KeyNow, UNREADABLE, Verdict, Written, has_unknown_writer, is_disputed, judge,
 };
-use super::published_directory::{Obstacle, PublishedDirectory, Stamp};
+use super::publish_start::open_note;
+use super::published_directory::{PublishedDirectory, Stamp};
 use super::state_file::StateFile;
 use super::target_file::hash;
+use super::writers::Writers;
 
+/// Time after which a file that a writer keeps open counts as a failure.
+pub(super) const WRITER_PATIENCE: Duration = Duration::from_secs(60);
 /// Time during which a write is repeated until its outcome is known.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 /// Most bytes of files in one transaction. Escaping in JSON makes them up to six times as long.
@@ -47,10 +51,9 @@ pub(super) struct Publisher {
     name: String,
     client: Client,
     entry: PublishOptions,
-    /// The file that has only the entry's name.
-    entry_file: StateFile,
-    /// The file of `note`. It is `entry_file`, unless another configuration has taken that.
+    writers: Writers,
     state_file: StateFile,
+    /// Empty until a turn has loaded the note.
     note: Note,
     /// The end of the last rise with which this process has compared the note.
     last_rise: Option<u64>,
@@ -92,15 +95,16 @@ impl Publisher {
         name: &str,
         client: Client,
         entry: PublishOptions,
-        entry_file: StateFile,
+        state_file: StateFile,
+        writers: Writers,
     ) -> Self {
         Self {
             name: name.to_owned(),
             client,
             entry,
-            note: entry_file.load().unwrap_or_default(),
-            state_file: entry_file.clone(),
-            entry_file,
+            writers,
+            state_file,
+            note: Note::default(),
             last_rise: None,
             known: BTreeMap::new(),
             seen: BTreeMap::new(),
@@ -131,17 +135,22 @@ impl Publisher {
     /// Compares all files with their keys, and writes the keys that differ. Dropping the future has
     /// the effect of a crash, which the next turn repairs.
     pub(super) async fn turn(&mut self) -> Result<Next, String> {
+        // The directory is watched even while the daemon is down.
+        self.writers.watch(&self.entry.directory);
         let status = status(&self.client).await?;
         let directory = PublishedDirectory::list(&self.entry.directory)
             .map_err(|error| format!("{error}; its keys stay"))?;
         let prefix = self.entry.prefix.replace("{node}", &status.node);
         if self.note.prefix != prefix {
-            self.open_note(&directory, prefix)?;
+            self.note = open_note(&self.state_file, &directory, &prefix)?;
+            // These belong to the former prefix.
+            (self.last_rise, self.probe) = (None, None);
+            self.keys.clear();
         }
-        self.check_mounted(&directory)?;
+        self.note.check_mounted(&directory)?;
 
-        self.failed.clear();
-        let mut skipped = directory.skipped.clone();
+        self.failed.clone_from(&directory.misnamed);
+        let mut skipped = Vec::new();
         let mut next = self.read_settled(&directory);
 
         let history = self.history().await?;
@@ -241,13 +250,13 @@ impl Publisher {
         self.state_file.save(&self.note)
     }
 
-    /// Reports what cannot be published. A link or a subdirectory is a failure only if a key has
+    /// Reports what cannot be published. A subdirectory or a pipe is a failure only if a key has
     /// its name, because readers take that key for its content.
     fn note_obstacles(&mut self, directory: &PublishedDirectory, skipped: &mut Vec<String>) {
         for (name, obstacle) in &directory.present {
             if self.keys.contains_key(name) {
                 self.failed.push(format!("{name}: {obstacle}, and its key has an old content"));
-            } else if *obstacle == Obstacle::TooLong {
+            } else if obstacle.hides_content() {
                 self.failed.push(format!("{name}: {obstacle}"));
             } else {
                 skipped.push(format!("{name}: {obstacle}"));
@@ -255,50 +264,7 @@ impl Publisher {
         }
     }
 
-    /// Loads or starts the note of a prefix.
-    ///
-    /// Two configurations can have the same state directory and an entry of the same name. A note
-    /// with another prefix and another directory may be the other's, so it is not replaced.
-    fn open_note(&mut self, directory: &PublishedDirectory, prefix: String) -> Result<(), String> {
-        let prefix_file = self.entry_file.for_subject(&prefix);
-        let new = Note::new(prefix.clone(), directory.identity);
-        let existed = self.entry_file.exists();
-        let (takes_entry_file, note) = match (self.entry_file.load::<Note>(), prefix_file.load()) {
-            (Some(note), _) if note.prefix == prefix => (true, note),
-            (_, Some(note)) => (false, note),
-            (Some(other), None) => (other.directory == new.directory, new),
-            // The note is damaged.
-            (None, None) if existed => (true, new),
-            // Another process may be starting its note at this moment.
-            (None, None) => {
-                prefix_file.save(&new)?;
-                (prefix_file.move_to_vacant(&self.entry_file), new)
-            }
-        };
-        self.state_file = if takes_entry_file { self.entry_file.clone() } else { prefix_file };
-        self.note = note;
-
-        // These belong to the former prefix.
-        (self.last_rise, self.probe) = (None, None);
-        self.keys.clear();
-        Ok(())
-    }
-
-    /// Fails if the directory looks unmounted.
-    fn check_mounted(&self, directory: &PublishedDirectory) -> Result<(), String> {
-        let is_empty = directory.files.is_empty() && directory.present.is_empty();
-        let is_other = self.note.directory.is_some_and(|known| known != directory.identity);
-        if is_empty && is_other && !self.note.files.is_empty() {
-            return Err(format!(
-                "{} is empty and another directory than before, as if its file system were not \
-                 mounted; its keys stay",
-                self.entry.directory.display()
-            ));
-        }
-        Ok(())
-    }
-
-    /// Reads the files that two turns have found unchanged.
+    /// Reads the files that two turns have found unchanged, and that no writer has open.
     fn read_settled(&mut self, directory: &PublishedDirectory) -> Next {
         self.known.retain(|name, (stamp, _)| directory.files.get(name) == Some(stamp));
         let seen = take(&mut self.seen);
@@ -306,6 +272,19 @@ impl Publisher {
 
         for (name, stamp) in &directory.files {
             if self.known.contains_key(name) {
+                continue;
+            }
+
+            if let Some(since) = self.writers.open_since(&directory.path, name) {
+                self.seen.insert(name.clone(), *stamp);
+                if since.elapsed() >= WRITER_PATIENCE {
+                    self.failed.push(format!(
+                        "{name}: its writer has not closed it for a minute (`touch` the file to \
+                         publish it as it is)"
+                    ));
+                } else if next == Next::Change {
+                    next = Next::Writer;
+                }
                 continue;
             }
 

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::command;
 use super::failure::Failure;
 use super::inputs::{Inputs, Position};
+use super::note_owner::Origin;
 use super::options::{ContentOptions, FileOptions};
 use super::scripts::CheckKind;
 use super::state_file::StateFile;
@@ -32,6 +33,8 @@ pub(super) struct RenderedFile {
     client: Client,
     state_file: StateFile,
     note: Option<Note>,
+    /// True once the note is loaded, and belongs to this configuration.
+    owns_note: bool,
     /// True after the remains of a killed process were removed.
     swept: bool,
     /// The last state of the store with which the file agreed, and the fingerprint that it had.
@@ -46,7 +49,7 @@ pub(super) struct Plan {
     found: Option<Found>,
     /// `None` removes the file.
     wanted: Option<Found>,
-    /// The ownership of a new file.
+    /// The ownership that the entry sets, or else that of this process.
     ownership: Ownership,
     note: Note,
 }
@@ -69,9 +72,20 @@ impl RenderedFile {
         state_file: StateFile,
     ) -> Self {
         let name = name.to_owned();
-        let note = state_file.load::<Note>();
-        let current = (note.as_ref().map(|note| note.position).unwrap_or_default(), String::new());
-        Self { name, entry, services: None, client, state_file, note, swept: false, current }
+        // The first plan loads the note again, and reports a failure.
+        let noted = state_file.load::<Note>().ok().flatten();
+        let current = (noted.map(|(note, _)| note.position).unwrap_or_default(), String::new());
+        Self {
+            name,
+            entry,
+            services: None,
+            client,
+            state_file,
+            note: None,
+            owns_note: false,
+            swept: false,
+            current,
+        }
     }
 
     /// Returns the last state of the store with which the file is known to have agreed.
@@ -81,6 +95,7 @@ impl RenderedFile {
 
     /// Renders the content. Returns `None` if the file already has it.
     pub(super) async fn plan(&mut self, inputs: &Arc<Inputs>) -> Result<Option<Plan>, Failure> {
+        self.take_note()?;
         let ownership = Ownership::find(&self.entry)?;
         let location = Location::open(&self.entry.directory, &self.entry.beneath, &ownership)?;
         location.undo_trial()?;
@@ -92,10 +107,12 @@ impl RenderedFile {
         let position = inputs.position;
         let content = self.render(inputs.clone()).await?;
         let found = location.found()?;
-        let kept = found.as_ref().map(|found| ownership.keeping(found.ownership, &self.entry));
+        let kept = match &found {
+            Some(found) => ownership.keeping(found.ownership, &self.entry),
+            None => location.inherit(ownership, &self.entry)?,
+        };
         let acl = found.as_ref().and_then(|found| found.acl.clone());
-        let wanted =
-            content.map(|content| Found { content, ownership: kept.unwrap_or(ownership), acl });
+        let wanted = content.map(|content| Found { content, ownership: kept, acl });
 
         let there = fingerprint(found.as_ref());
         // Without a note, the program is expected to use the file that is there.
@@ -119,6 +136,20 @@ impl RenderedFile {
         Ok(Some(Plan { check, location, found, wanted, ownership, note }))
     }
 
+    /// Loads the note, and takes it over. Fails while the name belongs to another configuration.
+    fn take_note(&mut self) -> Result<(), String> {
+        if self.owns_note {
+            return Ok(());
+        }
+        match self.state_file.load::<Note>()? {
+            Some((note, Origin::Unchanged)) => self.note = Some(note),
+            Some((note, _)) => self.save(note)?,
+            None => {}
+        }
+        self.owns_note = true;
+        Ok(())
+    }
+
     async fn render(&mut self, mut inputs: Arc<Inputs>) -> Result<Option<Vec<u8>>, Failure> {
         self.services = None;
         if let ContentOptions::Template { path, .. } = &self.entry.content
@@ -133,8 +164,10 @@ impl RenderedFile {
         if let Some(note) = self.note.as_ref().filter(|it| it.position.is_newer_than(&position)) {
             return Err(format!(
                 "the store is at revision {}, but the file was rendered from revision {}: the \
-                 store was set back",
-                position.revision, note.position.revision
+                 store was set back; to accept that, remove {} and restart",
+                position.revision,
+                note.position.revision,
+                self.state_file.path().display()
             )
             .into());
         }

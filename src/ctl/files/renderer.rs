@@ -7,7 +7,7 @@
 //! only the files that have to do with it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,10 +24,10 @@ use super::failure::Failure;
 use super::follow::{IDLE_MAX, RETRY_PAUSES, watch};
 use super::inputs::{Inputs, Position, targets};
 use super::key_cache::{KeyCache, is_compacted};
-use super::options::{ContentOptions, FileOptions};
+use super::options::{ContentOptions, EntryOptions, FileOptions};
 use super::rendered_file::RenderedFile;
 use super::scripts::CheckKind;
-use super::state_file::StateFile;
+use super::state_file::StateDirectory;
 use super::status::Status;
 
 /// The list of services also depends on the time, so no watch reports all its changes.
@@ -100,14 +100,14 @@ impl Renderer {
     pub(super) fn new(
         client: Client,
         status: Status,
-        state_directory: &Path,
+        state: &StateDirectory,
         entries: Vec<(String, FileOptions)>,
     ) -> Self {
         let bell = Arc::new(Notify::new());
         let now = Instant::now();
 
         let slot = |(name, entry): (String, FileOptions)| {
-            let note = StateFile::new(state_directory, &name);
+            let note = state.file(&name, &EntryOptions::File(entry.clone()));
             let file = RenderedFile::new(&name, client.clone(), entry.clone(), note);
             let check = entry.check.as_ref().map(|argv| CheckKind::of(argv, &file.path()));
             Slot {

@@ -18,8 +18,9 @@ use super::config::load;
 use super::follow::Entry;
 use super::options::{EntryOptions, FileOptions, Options, PublishOptions};
 use super::renderer::{Alarm, Renderer};
-use super::state_file::StateFile;
+use super::state_file::StateDirectory;
 use super::status::Status;
+use super::writers::Writers;
 
 /// Follows all entries until SIGTERM or SIGINT. SIGHUP reads the configuration at `path` again.
 pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()> {
@@ -32,6 +33,8 @@ pub async fn run(client: Client, path: &Path, options: Options) -> io::Result<()
     let mut running = Running {
         client,
         status: Status::default(),
+        state: StateDirectory::open(&options.state_directory, path),
+        writers: Writers::default(),
         rendering: None,
         tasks: BTreeMap::new(),
         files: None,
@@ -72,16 +75,18 @@ pub fn service_id(path: &Path) -> ServiceId {
 
 /// Brings all entries up to date once. Returns the line that describes the result, as an error if
 /// an entry has failed.
-pub async fn run_once(client: Client, options: Options) -> Result<String, String> {
+pub async fn run_once(client: Client, path: &Path, options: Options) -> Result<String, String> {
     init_logging(LogOptions::default()).map_err(|error| error.to_string())?;
     log_warnings(&options);
     let status = Status::default();
+    let state = StateDirectory::open(&options.state_directory, path);
+    let writers = Writers::default();
     let files = rendered_files(&options);
-    Renderer::new(client.clone(), status.clone(), &options.state_directory, files).once().await;
+    Renderer::new(client.clone(), status.clone(), &state, files).once().await;
     for (name, entry) in options.entries {
+        let note = state.file(&name, &entry);
         let EntryOptions::Publish(entry) = entry else { continue };
-        let note = StateFile::new(&options.state_directory, &name);
-        Entry::new(&name, client.clone(), entry, note).once(&status).await;
+        Entry::new(&name, client.clone(), entry, note, writers.clone()).once(&status).await;
     }
     flush_log();
     if status.has_failures() { Err(status.line()) } else { Ok(status.line()) }
@@ -105,6 +110,9 @@ fn log_warnings(options: &Options) {
 struct Running {
     client: Client,
     status: Status,
+    /// A reload of the configuration does not change this.
+    state: StateDirectory,
+    writers: Writers,
     rendering: Option<Rendering>,
     /// The published directories.
     tasks: BTreeMap<String, Task>,
@@ -155,11 +163,12 @@ impl Running {
         }
 
         for (name, entry) in options.entries {
+            let note = self.state.file(&name, &entry);
             if let EntryOptions::Publish(entry) = entry
                 && !self.tasks.contains_key(&name)
             {
-                let note = StateFile::new(&options.state_directory, &name);
-                let work = Entry::new(&name, self.client.clone(), entry.clone(), note);
+                let writers = self.writers.clone();
+                let work = Entry::new(&name, self.client.clone(), entry.clone(), note, writers);
                 let files_changed = Arc::new(Notify::new());
                 let handle = tokio::spawn(work.follow(self.status.clone(), files_changed.clone()));
                 self.tasks.insert(name, Task { entry, files_changed, handle });
@@ -180,7 +189,7 @@ impl Running {
         let rendering = self.rendering.get_or_insert_with(|| {
             let client = self.client.clone();
             let status = self.status.clone();
-            let renderer = Renderer::new(client, status, &options.state_directory, entries.clone());
+            let renderer = Renderer::new(client, status, &self.state, entries.clone());
             let (templates, (stop, stopped)) = (renderer.templates(), oneshot::channel());
             Rendering { entries, templates, stop, handle: tokio::spawn(renderer.follow(stopped)) }
         });

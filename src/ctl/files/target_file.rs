@@ -16,11 +16,12 @@ use quorumd_base::{limits, log};
 use quorumd_support::os::random_u64;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{
-    AtFlags, Dir, FileType, Gid, Mode, OFlags, Stat, Uid, XattrFlags, fchmod, fchown, fgetxattr,
-    fsetxattr, fstat, fsync, linkat, open, openat, renameat, statat, unlinkat,
+    AtFlags, Dir, FileType, Gid, Mode, OFlags, Stat, Uid, fchmod, fchown, fstat, fsync, linkat,
+    open, openat, renameat, statat, unlinkat,
 };
 use rustix::io::Errno;
 
+use super::acl::{self, Writer};
 use super::options::FileOptions;
 
 /// New content has the name `.NAME.quorumd-DIGITS` until it replaces the file NAME. The dot hides
@@ -34,9 +35,6 @@ const PREVIOUS: &str = "previous";
 const ABSENT: &str = "absent";
 /// Other users cannot read a new file by default, because a key may hold a secret.
 const NEW_MODE: u32 = 0o640;
-/// The extended attribute with a file's ACL, and the largest size of an attribute (xattr(7)).
-const ACL: &str = "system.posix_acl_access";
-const ACL_BYTES_MAX: usize = 64 * 1024;
 
 /// Owner, group and mode of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +58,7 @@ pub(super) struct Found {
     pub(super) content: Vec<u8>,
     pub(super) ownership: Ownership,
     /// With an ACL, the group bits of the mode are only its mask. Without, the group gets them.
+    /// A file that does not exist yet inherits the default ACL of its directory instead.
     pub(super) acl: Option<Vec<u8>>,
 }
 
@@ -163,6 +162,15 @@ impl Location {
         Ok(Self { directory, path, name: name.to_owned() })
     }
 
+    /// Returns the ownership of a file that does not exist yet. Unless the entry sets a group, the
+    /// file gets that of a setgid directory.
+    pub(super) fn inherit(&self, new: Ownership, entry: &FileOptions) -> Result<Ownership, String> {
+        let stat =
+            fstat(&self.directory).map_err(failed("examine the directory of", &self.path))?;
+        let inherits = entry.group.is_none() && stat.st_mode & Mode::SGID.bits() != 0;
+        Ok(Ownership { gid: if inherits { stat.st_gid } else { new.gid }, ..new })
+    }
+
     /// Reads the file. Returns `None` if there is none, and refuses anything but a regular file.
     pub(super) fn found(&self) -> Result<Option<Found>, String> {
         if !self.exists()? {
@@ -174,7 +182,7 @@ impl Location {
             .map_err(failed("open", &self.path))?;
         let stat = fstat(&file).map_err(failed("examine", &self.path))?;
         self.check_kind(&stat)?;
-        let acl = read_acl(&file).map_err(failed("read the ACL of", &self.path))?;
+        let acl = acl::read(&file).map_err(failed("read the ACL of", &self.path))?;
         let mut content = Vec::new();
         // A longer file differs from every rendered file, so that one more byte is enough.
         File::from(file)
@@ -208,12 +216,16 @@ impl Location {
     }
 
     fn stage_as(&self, name: String, wanted: &Found) -> Result<Staged<'_>, String> {
-        self.exists()?;
+        let replaces = self.exists()?;
         let path = self.path.with_file_name(&name);
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = openat(&self.directory, &name, flags, Mode::RUSR | Mode::WUSR)
             .map_err(failed("create", &path))?;
         let staged = Staged { location: self, file, name, replaced: false };
+        if replaces {
+            // Otherwise the mode would open the file to the users of the directory's default ACL.
+            acl::remove(&staged.file).map_err(failed("remove the ACL of", &path))?;
+        }
         staged.fill(wanted)?;
         Ok(staged)
     }
@@ -373,9 +385,8 @@ impl Staged<'_> {
                 )
             })?;
         }
-        if let Some(acl) = &wanted.acl {
-            fsetxattr(&self.file, ACL, acl, XattrFlags::empty())
-                .map_err(failed("set the ACL of", &path))?;
+        if let Some(wanted) = &wanted.acl {
+            acl::set(&self.file, wanted).map_err(failed("set the ACL of", &path))?;
         }
         // The mode comes last, because a change of owner may clear bits of the mode (chown(2)).
         fchmod(&self.file, Mode::from_raw_mode(wanted.ownership.mode))
@@ -424,18 +435,9 @@ pub(super) fn hash(content: &[u8]) -> String {
     digest(&SHA256, content).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn read_acl(file: impl AsFd) -> Result<Option<Vec<u8>>, Errno> {
-    let mut acl = vec![0_u8; ACL_BYTES_MAX];
-    match fgetxattr(file, ACL, &mut acl[..]) {
-        Ok(length) => Ok(Some(acl[..length].to_vec())),
-        Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
 /// Refuses a directory in which other users could exchange the file.
 fn check_writers(directory: impl AsFd, path: &Path, owner: &Ownership) -> Result<(), String> {
-    let stat = fstat(directory).map_err(failed("examine", path))?;
+    let stat = fstat(&directory).map_err(failed("examine", path))?;
     let refused = |why: &str| Err(format!("{} {why}", path.display()));
     let own = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     if stat.st_mode & 0o002 != 0 {
@@ -444,8 +446,18 @@ fn check_writers(directory: impl AsFd, path: &Path, owner: &Ownership) -> Result
     if ![0, own.0, owner.uid].contains(&stat.st_uid) {
         return refused("belongs neither to root nor to the owner of the file");
     }
-    if stat.st_mode & 0o020 != 0 && ![0, own.1, owner.gid].contains(&stat.st_gid) {
-        return refused("can be written by another group than the group of the file");
+
+    let acl = acl::read(directory).map_err(failed("read the ACL of", path))?;
+    for writer in acl::writers(&stat, acl.as_deref()) {
+        let (setting, kind, id) = match writer {
+            Writer::User(id) if ![0, own.0, owner.uid].contains(&id) => ("owner", "user", id),
+            Writer::Group(id) if ![0, own.1, owner.gid].contains(&id) => ("group", "group", id),
+            Writer::User(_) | Writer::Group(_) => continue,
+        };
+        return refused(&format!(
+            "can be written by another {kind} ({id}) than the `{setting}` of the entry: set \
+             `{setting}`, or remove that right, which `getfacl` shows"
+        ));
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::cluster::disk_full::SmallDisk;
 use crate::support::harness::{Cluster, Node, Options, Process, in_namespaces, quorumctl, signal};
-use crate::support::harness::{wait_for, wait_until};
+use crate::support::harness::{is_root, leave_to_root, wait_for, wait_until};
 use crate::support::http::{ask, put};
 
 /// `quorumctl files` beside one node, with the configuration `files.yaml` in the node's directory.
@@ -35,7 +35,7 @@ impl Service {
         Self { process: Process::spawn(command), log }
     }
 
-    fn log(&self) -> String {
+    pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap()
     }
 
@@ -447,6 +447,47 @@ fn a_replaced_file_keeps_the_mode_owner_and_group_that_its_entry_does_not_set() 
     assert_eq!(render("kept"), (uid, gid, 0o654));
     configure(node, ONE);
     assert_eq!(render("set"), (uid, gid, 0o604));
+}
+
+#[test]
+fn only_a_new_file_gets_the_group_of_a_setgid_directory() {
+    if !is_root() {
+        return leave_to_root("only root can give a directory to any group");
+    }
+    let cluster = start(
+        1,
+        &format!(
+            "{ONE}  set: {{path: HOME/out/set, key: app/one, group: 7}}
+  old: {{path: HOME/out/old, key: app/one}}"
+        ),
+    );
+    let node = &cluster.nodes[0];
+    node.put("app/one", "1").expect(201);
+    fs::write(out(node, "old"), "0").unwrap();
+    let group = |name: &str| out(node, name).metadata().unwrap().gid();
+    let old = group("old");
+    std::os::unix::fs::chown(out(node, ""), None, Some(4_300)).unwrap();
+    fs::set_permissions(out(node, ""), fs::Permissions::from_mode(0o2750)).unwrap();
+
+    assert_eq!(once(node).0, 0);
+    until_file(node, "old", "1");
+    assert_eq!(["one", "set", "old"].map(group), [4_300, 7, old]);
+}
+
+/// The server writes more than a pipe holds, after `quorumctl files` has ended.
+#[test]
+fn a_server_that_a_reload_starts_can_write_to_its_output() {
+    let reload = "reload: [/bin/sh, -c, 'cd HOME; sh server &'], min_interval";
+    let cluster = start(1, &ONE.replace("min_interval", reload));
+    let node = &cluster.nodes[0];
+    let server = "while [ -e out/one ]; do sleep 0.01; done
+        seq 100000 && seq 100000 >&2 && echo survived >out/server";
+    fs::write(node.home.join("server"), server).unwrap();
+    node.put("app/one", "1").expect(201);
+
+    assert_eq!(once(node).0, 0);
+    fs::remove_file(out(node, "one")).unwrap();
+    until_file(node, "server", "survived\n");
 }
 
 #[test]

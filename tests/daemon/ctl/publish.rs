@@ -2,11 +2,14 @@
 //! and against other clients. A directory that is not mounted deletes no key.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
+use std::io::Write;
 use std::process::Command;
+use std::time::Duration;
 
 use crate::ctl::files::{Service, configure, once};
-use crate::support::harness::{Cluster, Node, Options, expect_ctl, quorumd, wait_until};
+use crate::support::harness::{Cluster, Node, Options, expect_ctl, quorumd};
+use crate::support::harness::{wait_until, wait_within};
 use crate::support::http::{ask, get};
 
 /// Starts a node whose directory `drop` is published under the prefix `in/`.
@@ -50,8 +53,9 @@ fn keys_follow_files_and_hostile_names_are_reported() {
     until_key(node, "in/a", Some("1"));
     until_key(node, "in/long", Some(&long));
     assert_eq!(get(&node.socket, "/v1/kv/in/b").expect(200).body, [0, 255, 10]);
-    for text in ["line\\nbreak: the name must", "link: a symbolic link", "pipe: not a regular"] {
-        service.until_logged("publish.drop: 3 files or keys need attention", text);
+    service.until_logged("publish.drop: 1 files or keys need attention", "pipe: not a regular");
+    for text in ["line\\nbreak: the name must", "link: a symbolic link"] {
+        service.until_logged("publish.drop: not published", text);
     }
     // One file is replaced by a rename, and then written in place.
     fs::write(drop.join(".next"), "2").unwrap();
@@ -132,32 +136,75 @@ fn a_directory_that_is_missing_or_not_mounted_deletes_no_key() {
     until_key(node, "in/a", None);
 }
 
-/// Two configurations have the same state directory by default, and can use the same name.
 #[test]
-fn entries_with_one_name_and_different_prefixes_remember_their_own_keys() {
+fn a_mount_point_with_a_stray_file_changes_no_key_until_it_is_accepted() {
     let cluster = start("");
     let node = &cluster.nodes[0];
-    let file = |app: &str, name: &str| node.home.join(app).join(name);
-    let publish = |app: &str| {
-        let entry = format!("{{directory: {app}, prefix: {app}/, on_conflict: key_wins}}");
-        configure(node, &format!("publish: {{certificates: {entry}}}"));
-        assert_eq!(once(node).0, 0);
-        expect_ctl(&node.socket, 0, &format!("list {app}/"))
+    let drop = node.home.join("drop");
+    let replace_directory = |away: &str, names: &[&str]| {
+        fs::rename(&drop, node.home.join(away)).unwrap();
+        fs::create_dir(&drop).unwrap();
+        names.iter().for_each(|name| fs::write(drop.join(name), "1").unwrap());
     };
+    let keys = || expect_ctl(&node.socket, 0, "list in/");
+    replace_directory("first", &["a", "b"]);
+    assert_eq!(once(node).0, 0);
+    replace_directory("second", &["a"]);
+    assert_eq!((once(node).0, keys().as_str()), (0, "in/a\t1\n"));
 
-    for app in ["mail", "web"] {
-        fs::create_dir(node.home.join(app)).unwrap();
-        fs::write(file(app, "changed"), "1").unwrap();
-        fs::write(file(app, "gone"), "1").unwrap();
-        publish(app);
+    replace_directory("third", &["NOT_MOUNTED"]);
+    for _ in 0..2 {
+        let (status, output) = once(node);
+        assert!(status == 1 && output.contains("drop/.quorumd-accept"), "{output}");
+        assert_eq!(keys(), "in/a\t1\n");
     }
-    for app in ["mail", "web"] {
-        fs::write(file(app, "changed"), "2").unwrap();
-        fs::remove_file(file(app, "gone")).unwrap();
-        assert_eq!(publish(app), format!("{app}/changed\t2\n"));
+    fs::write(drop.join(".quorumd-accept"), "").unwrap();
+    assert_eq!((once(node).0, keys().as_str()), (0, "in/NOT_MOUNTED\t1\n"));
+}
+
+#[test]
+fn a_file_is_not_published_while_its_writer_has_it_open() {
+    let cluster = start("");
+    let node = &cluster.nodes[0];
+    let file = |name: &str| node.home.join("drop").join(name);
+    fs::write(file("old"), "1").unwrap();
+    let _service = Service::start(node);
+    until_key(node, "in/old", Some("1"));
+
+    let mut writers = ["old", "new"].map(|name| File::create(file(name)).unwrap());
+    for part in ["", "half", " and whole"] {
+        writers.iter_mut().for_each(|writer| writer.write_all(part.as_bytes()).unwrap());
+        // This file changes last, so the others would be published with it or before it.
+        fs::write(file("other"), part).unwrap();
+        until_key(node, "in/other", Some(part));
+        assert_eq!(node.get("/v1/kv/in/old").expect(200).text(), "1");
+        node.get("/v1/kv/in/new").expect(404);
     }
-    let first = fs::read_to_string(node.home.join("state/publish.certificates.json")).unwrap();
-    assert!(first.contains("mail/"), "{first}");
+    drop(writers);
+    until_key(node, "in/old", Some("half and whole"));
+    until_key(node, "in/new", Some("half and whole"));
+}
+
+#[test]
+#[ignore = "long: waits for a minute"]
+fn long_a_file_that_stays_open_is_reported_and_keeps_its_key() {
+    let cluster = start("");
+    let node = &cluster.nodes[0];
+    let path = node.home.join("drop/a");
+    fs::write(&path, "1").unwrap();
+    let service = Service::start(node);
+    until_key(node, "in/a", Some("1"));
+
+    let mut writer = File::create(&path).unwrap();
+    writer.write_all(b"2").unwrap();
+    wait_within(Duration::from_secs(120), "the writer is reported", || {
+        service.log().contains("not published: a: its writer has not closed it").then_some(())
+    });
+    assert_eq!(node.get("/v1/kv/in/a").expect(200).text(), "1");
+
+    assert!(Command::new("touch").arg(&path).status().unwrap().success());
+    until_key(node, "in/a", Some("2"));
+    service.until_logged("publish.drop", "up to date again");
 }
 
 #[test]
@@ -380,5 +427,17 @@ fn a_key_that_cannot_follow_its_file_is_a_failure() {
     until_key(node, "in/link", Some("1"));
     fs::remove_file(&long).unwrap();
     ask(&node.socket, "DELETE /v1/kv/in/link", &[], b"").expect(200);
-    assert_eq!(once(node).0, 0, "a link without a key misleads nobody");
+    let (status, output) = once(node);
+    assert!(status == 1 && output.contains("not published: link: a symbolic link"), "{output}");
+    until_key(node, "in/link", None);
+
+    fs::rename(&good, node.home.join("drop/not good")).unwrap();
+    fs::remove_file(&link).unwrap();
+    let (status, output) = once(node);
+    assert!(status == 1 && output.contains("not published: not good: the name"), "{output}");
+    fs::remove_file(node.home.join("drop/not good")).unwrap();
+    for name in ["sub", "lost+found"] {
+        fs::create_dir(node.home.join("drop").join(name)).unwrap();
+    }
+    assert_eq!(once(node).0, 0);
 }

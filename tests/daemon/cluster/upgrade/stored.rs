@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::archive::{check_responses, in_own_network, start_cluster};
 use super::archive::{unpack, unpack_cluster, until_upgraded};
+use crate::ctl::files_notes::{configure_app, run_app};
 use crate::ctl::{files, key_log};
 use crate::locks::fenced;
 use crate::support::agents::Agent;
@@ -300,6 +301,40 @@ publish:
 
     once("publish: {drop: {directory: second, prefix: second/, on_conflict: key_wins}}");
     assert_eq!(keys("second/"), "second/changed\t3\n");
+}
+
+/// The two publishers of that archive have one name, which only the first to start can keep.
+#[test]
+fn a_publisher_of_format_9_that_loses_its_name_keeps_its_note() {
+    if !in_own_network() {
+        return;
+    }
+    let publishers = [("drop", "in/"), ("second", "second/")];
+    for [first, second] in [publishers, [publishers[1], publishers[0]]] {
+        let cluster = start_cluster("format_9_files");
+        let node = &cluster.nodes[0];
+        let publish = |(directory, prefix): (&str, &str), name: &str, status: i32| {
+            let entry = format!("directory: {directory}, prefix: {prefix}, on_conflict: key_wins");
+            configure_app(node, directory, &format!("publish: {{{name}: {{{entry}}}}}"));
+            run_app(node, directory, "--once", status)
+        };
+        for (directory, _) in publishers {
+            fs::write(node.home.join(directory).join("changed"), "3").unwrap();
+            fs::remove_file(node.home.join(directory).join("removed")).unwrap();
+        }
+
+        publish(first, "drop", 0);
+        assert!(publish(second, "drop", 1).contains("the name belongs to"));
+        publish(second, "renamed", 0);
+        let keys = |prefix: &str| expect_ctl(&node.socket, 0, &format!("list {prefix}"));
+        assert_eq!(keys("in/"), "in/changed\t3\nin/edited\ttheirs\n");
+        assert_eq!(keys("second/"), "second/changed\t3\n");
+        let notes =
+            fs::read_dir(node.home.join("state")).unwrap().map(|it| it.unwrap().file_name());
+        let mut notes = Vec::from_iter(notes);
+        notes.sort();
+        assert_eq!(notes, ["files.one.json", "publish.drop.json", "publish.renamed.json"]);
+    }
 }
 
 /// The key `k` was set to 1 and 2, the last change was undone, the history was compacted, and the
