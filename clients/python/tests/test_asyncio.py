@@ -76,8 +76,9 @@ class Asyncio(Case, unittest.IsolatedAsyncioTestCase):
 
     async def test_a_cancellation_at_any_wait_leaves_nothing_behind(self) -> None:
         async def work() -> None:
-            async with self.aio.lock(self.name, info=self.name, wait=PATIENCE):
-                pass
+            async with self.aio.lock(self.name, info=self.name, wait=PATIENCE) as hold:
+                await self.aio.put(self.name, "", fence=hold.fence())
+                await self.aio.delete(self.name, fence=hold.fence())
 
         for waits in itertools.count(1):
             # Runs the coroutine as a task would, to reach each of its waits in turn.

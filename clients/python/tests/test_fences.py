@@ -1,5 +1,6 @@
-"""Writes under a step or a timed lock."""
+"""Writes under each kind of grant."""
 
+import functools
 from typing import Any
 
 import quorumd
@@ -33,9 +34,17 @@ class Fences(Case):
             candidate.leave()
         self.assert_refused(step.fence())
 
+    def test_a_hold_writes_until_its_release(self) -> None:
+        shared = functools.partial(self.client.lock, mode="shared")
+        for take in self.client.lock, self.client.lead, shared:
+            with take(f"{self.name}{ODD_NAMES}\udcff") as hold:
+                self.assert_writes(hold.fence())
+            self.assert_refused(hold.fence())
+
     def test_a_fence_and_a_comparison_are_not_confused(self) -> None:
         with self.client.lock(self.name) as hold:
             fence: Any = quorumd.Fence("lock", hold.name, hold.token)
             self.assert_writes(fence)
             self.assertRaises(quorumd.Invalid, self.client.txn, [fence])
-            self.assertRaises(quorumd.Invalid, self.client.put, self.name, "", fence=hold.fence())
+            compare: Any = quorumd.Compare(self.name, "version", ">", 0)
+            self.assertRaises(quorumd.Invalid, self.client.put, self.name, "", fence=compare)

@@ -334,6 +334,46 @@ class WithDaemon(Case):
             with candidate.lead(grace=PATIENCE) as second:
                 self.assertGreater(second.token, first.token)
 
+    def test_run_campaigns_again_after_a_loss_and_hands_over_at_the_end(self) -> None:
+        tokens: list[int] = []
+
+        def is_sent_away(leadership: quorumd.Leadership | quorumd.AsyncLeadership) -> bool:
+            self.assertGreater(leadership.remaining(), PATIENCE)
+            tokens.append(leadership.token)
+            return len(tokens) % 2 == 1 and bool(self.other.resign(self.name, leadership.token))
+
+        def work(leadership: quorumd.Leadership) -> int:
+            if is_sent_away(leadership):
+                leadership.lost(PATIENCE)  # This result comes after a loss, and does not count.
+            return len(tokens)
+
+        async def async_work(leadership: quorumd.AsyncLeadership) -> int:
+            if is_sent_away(leadership):
+                await asyncio.Event().wait()
+            return len(tokens)
+
+        twin = quorumd.AsyncClient(self.client.socket).candidate(self.name)
+        with self.assertLogs("quorumd", "WARNING"):
+            self.assertEqual(self.client.candidate(self.name).run(work, grace=3600), 2)
+            self.assertEqual(asyncio.run(twin.run(async_work, grace=3600)), 4)
+        self.assertEqual(tokens, sorted(set(tokens)))
+        until(lambda: not self.leader())
+
+    def test_run_ends_with_leave_and_with_the_loss_of_another_lock(self) -> None:
+        def lose_a_lock(_: quorumd.Leadership) -> None:
+            with self.client.lock(self.name) as hold:
+                self.other.release_lock(self.name, hold.token)
+                hold.lost(PATIENCE)
+
+        def leave(_: quorumd.Leadership) -> str:
+            candidate.leave()
+            return "late"
+
+        candidate = self.client.candidate(self.name)
+        self.assertRaises(quorumd.HoldLost, candidate.run, lose_a_lock, grace=3600)
+        self.assertIsNone(candidate.run(leave, grace=3600))
+        until(lambda: not self.leader())
+
     def test_the_lease_has_the_ttl(self) -> None:
         with self.client.candidate(self.name) as candidate, candidate.lead(grace=2, ttl=600):
             lease = some(self.other.election(self.name).leader).lease

@@ -4,7 +4,7 @@ import json
 import pickle
 import signal
 
-from harness import PATIENCE, Case, members_only, some, stopped, until
+from harness import PATIENCE, Case, differs, members_only, some, stopped, until
 
 
 class Processes(Case):
@@ -34,6 +34,19 @@ class Processes(Case):
                 process.send_signal(signal.SIGINT)
                 self.assertEqual((self.said(process), process.wait(PATIENCE)), ("interrupted", 0))
             until(lambda: not self.leases())
+
+    def test_an_exit_before_the_first_message_leaves_no_queue_entry(self) -> None:
+        process = self.program("""
+            expect = quorumd._call.Lines.expect
+            async def exit_instead(lines, deadline):
+                quorumd._call.Lines.expect = expect
+                await expect(lines, deadline)
+                sys.exit()
+            quorumd._call.Lines.expect = exit_instead
+            client.lock(name, ttl=3600, info=name, outlives_process=True)
+        """)
+        self.assertEqual(process.wait(PATIENCE), 0)
+        until(lambda: not self.leases())
 
     def test_a_signal_handler_can_release(self) -> None:
         holder = self.program("""
@@ -116,6 +129,43 @@ class Processes(Case):
         self.assertEqual((self.said(parent), len(self.leases())), ("forked", 2))
         parent.kill()
         until(lambda: not self.leases())
+
+    def test_with_pid_ends_holders_and_waiters_unless_they_outlive_their_process(self) -> None:
+        process = self.program("""
+            watched, options = client.with_pid(), dict(ttl=3600, info=name)
+            kept = watched.lock(f"{name}/kept", outlives_process=True, **options)
+            default = client.lock(f"{name}/default", **options)
+            holds = watched.lock(name, **options), watched.lead(name, **options)
+            waiter = watched.acquire(name, **options)
+            print(kept.lease, default.lease)
+            input()
+        """)
+        kept, default = self.said(process).split()
+        process.kill()
+        self.other.lock(self.name, wait=PATIENCE).release()
+        left = {kept, default} if differs("bound leases") else {kept}
+        until(lambda: set(self.leases()) == left)
+
+    def test_a_restarted_sidecar_learns_the_process_of_a_lock_again(self) -> None:
+        process = self.program("""
+            client.with_pid().lock(name, ttl=3600)
+            take = quorumd._follower.Follower._take
+            def report(follower, message):
+                take(follower, message)
+                print(message["state"])
+            print("holds")
+            input()
+            quorumd._follower.Follower._take = report
+            print("listens")
+            input()
+        """)
+        self.assertEqual(self.said(process), "holds")
+        with self.node.down():
+            some(process.stdin).write(b"\n")
+            self.assertEqual(self.said(process), "listens")
+        self.assertIn(self.said(process), ("held", "at_risk"))
+        process.kill()
+        self.other.lock(self.name, wait=PATIENCE).release()
 
     def test_a_registration_ends_with_its_process_and_not_with_a_child(self) -> None:
         parent = self.program("""

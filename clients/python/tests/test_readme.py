@@ -22,8 +22,8 @@ BLOCKS = re.findall(
 # `tests/daemon/manual/examples/consumers.rs` runs the recipes for long work.
 BLOCKS = [block for block in BLOCKS if "candidate.lead(" not in block]
 # A new block fails here until it has a test.
-FIRST, KEYS, REGISTER, MIRROR, WATCH, STEPS, TIMED = BLOCKS[:7]
-LEAD, FENCE, RUN, ASYNCIO, THREAD, PYTEST = BLOCKS[7:]
+FIRST, KEYS, REGISTER, MIRROR, WATCH, STEPS, REMINDERS, TIMED = BLOCKS[:8]
+LEAD, FENCE, RUN, ASYNCIO, THREAD, PYTEST = BLOCKS[8:]
 
 # What the recipes call. Each function appends a line to the file of its name.
 APPLICATION = """
@@ -93,6 +93,11 @@ class Readme(Case):
         with self.other.lead("billing", ttl=PATIENCE):
             program = self.program("def bill(token, timeout): print(token); sys.exit()\n" + STEPS)
             until(lambda: self.other.election("billing").candidates)
+        self.assertTrue(self.said(program).isdigit())
+        self.assertEqual(program.wait(PATIENCE), 0)
+
+    def test_the_function_runs_in_its_turn(self) -> None:
+        program = self.program("def remind(token): print(token); sys.exit()\n" + REMINDERS)
         self.assertTrue(self.said(program).isdigit())
         self.assertEqual(program.wait(PATIENCE), 0)
 

@@ -52,6 +52,15 @@ class Scripted(unittest.TestCase):
         self.assertRaises(quorumd.Problem, client.lock_for, "a", 5)
         self.assertEqual([b"pid=" in request for request in self.requests], [True])
 
+    def test_a_member_that_refuses_to_create_the_lease_gets_two_requests_instead(self) -> None:
+        lease = document(lease="1f", ttl_ms=600_000, valid_for_ms=500_000, bind="none", revision=1)
+        held = stream({"state": "held", "token": 2, "valid_for_ms": 500_000})
+        client = self.client(refusal(400, "invalid_request"), lease, held, lease).with_pid()
+        with client.lock("a", ttl=600, outlives_process=True) as hold:
+            self.assertEqual((hold.lease, hold.token), ("1f", 2))
+        paths = [request.split()[1].split(b"?")[0] for request in self.requests[:3]]
+        self.assertEqual(paths, [b"/v1/locks/a", b"/v1/leases", b"/v1/locks/a"])
+
     def test_a_standby_that_is_woken_requests_its_step_without_a_pause(self) -> None:
         held = refusal(409, "lock_held")
         candidate = self.client(held, held, GRANT).candidate("a")

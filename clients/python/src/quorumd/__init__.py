@@ -2,7 +2,7 @@
 
     client = quorumd.Client()
     with client.lock("deploy") as hold:
-        client.txn([hold.fence()], [quorumd.Put("app/version", "2")])
+        client.put("app/version", "2", fence=hold.fence())
 
 `AsyncClient` has the same methods for asyncio. `quorumd.messages` has the types of all responses.
 """

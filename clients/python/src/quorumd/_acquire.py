@@ -52,7 +52,9 @@ class HoldOptions(TypedDict, total=False):
     info: str | None
     """Free text for people."""
     outlives_process: bool
-    """True: this process renews the lease, which ends `ttl` after it is killed or stopped."""
+    """True: this process renews the lease, which ends `ttl` after it is killed or stopped. This
+    overrides `with_pid`.
+    """
 
 
 class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
@@ -87,6 +89,12 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         self._is_bound = not outlives_process
         self._wait_until = deadline_after(wait)
         self._lease: OwnLease | None = None
+        self._requested: OwnLease | None = None
+        """The lease of a request without a response, which may have created a queue entry too."""
+        self._keeps_entry = False
+        """True if the lease was created with its queue entry, which then outlasts any stream."""
+        self._is_watched = False
+        """True if the sidecar ends that entry when this process exits."""
         self._renew_at = NEVER
         self._ask_at = 0.0
         self._asked_at = now()
@@ -122,7 +130,10 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         if lease := self._lease:
             with contextlib.suppress(Error):  # It continues in the background.
                 await lease.revoke(LEAVE_WITHIN)
-        self._lease = None
+        elif (requested := self._requested) and not requested.is_bound:
+            requested.abandon()
+            await requested.await_cleanup(LEAVE_WITHIN)
+        self._lease = self._requested = None
 
     leave = close
 
@@ -135,12 +146,15 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         """Enters the queue. Once the lease is granted, the wait survives a daemon outage."""
         unless_returned(self._abandon)
         try:
-            lease = await self._grant(min(self._daemon.retry_for, max(0, self._wait_until - now())))
+            patience = min(self._daemon.retry_for, max(0, self._wait_until - now()))
             try:
-                self._lines = await self._request(lease).stream()
+                lease = await self._grant(patience)
+                self._lines = self._lines or await self._request(lease).stream()
                 self._asked_at = now()
+            except LeaseNotFound as error:
+                self._recover(error)
             except Error as error:
-                if error.code == "too_many_requests":
+                if not self._lease or error.code == "too_many_requests":
                     raise
                 self._recover(error)
         except BaseException:
@@ -151,15 +165,28 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
     async def _grant(self, retry_for: float) -> OwnLease:
         lease = OwnLease(self._daemon, self._ttl, is_bound=self._is_bound)
         lease.end_with(self)
-        await lease.grant(self._info, retry_for)
-        self._lease = lease
+        entry = self._call(
+            "self" if self._daemon.sends_pid and self._is_bound else None,
+            {"bind": "none", "ttl": duration_text(self._ttl), "info": self._info},
+        )
+        self._requested = lease
+        lines = self._lines = await lease.grant(self._info, retry_for, entry)
+        self._lease, self._requested = lease, None
+        self._keeps_entry = lines is not None
+        headers = lines.response.headers if lines else {}
+        self._is_watched = headers.get("quorumd-watches-pid") == "true"
         self._renew_at = now() + lease.confirm_every if lease.outlives_process else NEVER
         return lease
 
     def _request(self, lease: OwnLease) -> Call:
+        # A restarted sidecar must learn `pid` again. An agent that has ignored it may be of 0.8.0,
+        # and would pass it to a member that refuses it.
+        return self._call("self" if self._is_watched else None, {"lease": lease.id})
+
+    def _call(self, pid: str | None, lease_fields: Json) -> Call:
         wait = None if self._wait_until == NEVER else max(0.0, self._wait_until - now())
-        call = self._daemon.call("POST", f"/v1/{self._kind}/", self._name)
-        return call.json(lease=lease.id, wait=duration_text(wait), **self._fields)
+        call = self._daemon.call("POST", f"/v1/{self._kind}/", self._name, pid=pid)
+        return call.json(**lease_fields | self._fields, wait=duration_text(wait))
 
     async def _next(self, deadline: float) -> Waiting | None:
         if self._lease and self._lease.is_inherited:
@@ -208,6 +235,10 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
             self._token = message["token"]
         elif state == "lost" and message.get("reason") == _SENT_AWAY:
             raise Broken(f"the queue entry was lost: {_SENT_AWAY}")
+        elif state == "lost" and self._keeps_entry:
+            # The next request shows whether the lease has ended.
+            self._disconnect()
+            self._ask_at = now() + RESUME_PAUSE
         elif state == "lost":
             self._disconnect()
             self._drop_lease()

@@ -242,6 +242,24 @@ class Candidate:
         """
         return Leadership(self._twin.lead(grace=grace, ttl=ttl, wait=wait))
 
+    def run(
+        self, work: Callable[[Leadership], T], *, grace: Duration, ttl: Duration | None = None
+    ) -> T | None:
+        """Calls `work` whenever this candidate leads, and campaigns again after a loss.
+
+        Nothing interrupts `work`, so it must use `check`, `lost` or `on_lost`. If it returns or
+        raises without a loss, this hands over and does the same. After `leave` it returns None.
+        `grace` and `ttl` are those of `lead`.
+        """
+        with self:
+            while True:
+                try:
+                    with self.lead(grace=grace, ttl=ttl) as leadership:
+                        return work(leadership)
+                except HoldLost as lost:
+                    if not self._twin._continues_after(lost):
+                        return None
+
     def __enter__(self) -> Self:
         return self
 
@@ -288,7 +306,7 @@ class Client:
         self.close()
 
     def with_pid(self) -> Self:
-        """Returns a client whose steps and timed locks also end when the calling process exits.
+        """Returns a client whose locks, steps and leaderships all end when this process exits.
 
         Use it only for fenced or idempotent work within one process: a dead process's last write
         can still arrive, and its children keep running. Both clients share their connections.

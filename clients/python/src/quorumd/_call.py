@@ -175,6 +175,11 @@ class Call:
 
     async def fetch(self, deadline: float = NEVER) -> bytes:
         """Returns the body of a successful response."""
+        return await self._retrying(self._once, deadline)
+
+    async def _retrying(
+        self, attempt: Callable[[float, float], Awaitable[T]], deadline: float
+    ) -> T:
         give_up, pause = now() + self._retry_for, pauses()
         unknown: Error | None = None
         key_expires = NEVER
@@ -184,7 +189,7 @@ class Call:
             if unknown and key_expires - sent < 1:
                 raise unknown
             try:
-                return await self._once(min(self._timeout, key_expires - sent), deadline)
+                return await attempt(min(self._timeout, key_expires - sent), deadline)
             except Error as error:
                 if not error.is_transient:
                     raise
@@ -223,6 +228,20 @@ class Call:
         with _closed_on_failure(lines.response.connection):
             await lines.accepted(NEVER)
         return lines
+
+    async def stream_with_lease(self) -> tuple[Lines, str]:
+        """Requests a stream, with retries. Also returns the lease that its first message names."""
+        self.headers["accept"] = "application/x-ndjson"
+        return await self._retrying(self._stream_with_lease_once, NEVER)
+
+    async def _stream_with_lease_once(self, timeout: float, deadline: float) -> tuple[Lines, str]:
+        deadline = min(deadline, now() + timeout + ANSWER_GRACE)
+        lines = Lines(await self._send(timeout, deadline), deadline)
+        with _closed_on_failure(lines.response.connection):
+            first = lines.unread = await lines.expect(deadline)
+            if not (lease := first.get("lease")):
+                raise Broken(f"the queue entry was lost: {first.get('reason')}")
+        return lines, lease
 
     async def upload(self, kind: type[T], chunks: Iterable[bytes]) -> T:
         """Sends a body of any length. The time limit applies to each chunk."""
@@ -282,6 +301,8 @@ class Lines:
         self._head_due = head_due
         # True after the first message.
         self.has_begun = False
+        # A message that the next read returns once more.
+        self.unread: Json | None = None
 
     async def accepted(self, deadline: float) -> None:
         try:
@@ -295,6 +316,9 @@ class Lines:
 
     async def next(self, deadline: float) -> Json | None:
         """Returns the next message, or None at the end. Raises a message that is a problem."""
+        if message := self.unread:
+            self.unread = None
+            return message
         await self.accepted(deadline)
         while line := await self.response.line(deadline):
             if line.isspace():

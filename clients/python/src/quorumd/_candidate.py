@@ -9,12 +9,13 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from ._call import Call, Daemon, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, seconds, to_bytes
-from ._errors import Connect, Error, LockHeld
+from ._errors import Connect, Error, HoldLost, LockHeld
 from ._fence import Fence
 from ._gathers import Block
 from ._leadership import LEFT, AsyncLeadership, Term
@@ -26,6 +27,8 @@ from .messages import LeadAnswer
 
 if TYPE_CHECKING:
     from typing_extensions import Self
+
+T = TypeVar("T")
 
 _log = logging.getLogger("quorumd")
 
@@ -133,6 +136,37 @@ class AsyncCandidate:
         if ttl is None:
             return AsyncLeadership(self, Timing.without_ttl(seconds(grace)), wait)
         return AsyncLeadership(self, Timing.with_ttl(seconds(grace), seconds(ttl)), wait)
+
+    async def run(
+        self,
+        work: Callable[[AsyncLeadership], Awaitable[T]],
+        *,
+        grace: Duration,
+        ttl: Duration | None = None,
+    ) -> T | None:
+        """Calls `work` whenever this candidate leads. A loss cancels it, and the campaign goes on.
+
+        If `work` returns or raises without a loss, this hands over and does the same. After `leave`
+        it returns None. `grace` and `ttl` are those of `lead`.
+        """
+        async with self:
+            while True:
+                try:
+                    async with self.lead(grace=grace, ttl=ttl) as leadership:
+                        return await work(leadership)
+                except HoldLost as lost:
+                    if not self._continues_after(lost):
+                        return None
+
+    def _continues_after(self, lost: HoldLost) -> bool:
+        """Returns False after `leave`. Raises the loss of anything else that the work has held."""
+        candidacy = self._candidacy
+        if candidacy is None or lost.loss is LEFT:
+            return False
+        if not (candidacy.term and lost.loss is candidacy.term.state().loss):
+            raise lost
+        _log.warning("%s", lost)
+        return candidacy.is_active()
 
     async def _step(
         self, length: float, ttl: float | None, give_up: float, wait_max: float

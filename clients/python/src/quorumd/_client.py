@@ -40,7 +40,7 @@ class AsyncClient(KeyRequests, CoordinationRequests, AdminRequests):
         return f"AsyncClient({self.socket!r})"
 
     def with_pid(self) -> Self:
-        """Returns a client whose steps and timed locks also end when the calling process exits.
+        """Returns a client whose locks, steps and leaderships all end when this process exits.
 
         Use it only for fenced or idempotent work within one process: a dead process's last write
         can still arrive, and its children keep running. Both clients share their connections.

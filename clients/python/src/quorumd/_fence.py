@@ -5,6 +5,7 @@ from typing import Literal
 
 from ._codec import Data, to_bytes
 from ._errors import Invalid
+from ._txn import Compare
 
 
 @dataclass(frozen=True)
@@ -19,11 +20,14 @@ class Fence:
     token: int
 
 
+@dataclass(frozen=True)
+class HoldFence(Fence, Compare):
+    """The fence of a `Hold`, which is also a comparison for `txn`."""
+
+
 def fence_query(fence: Fence | None) -> dict[str, Data | int]:
     if fence is None:
         return {}
     if not isinstance(fence, Fence):
-        raise Invalid(
-            f"`fence` must be a Fence, not {fence!r}; `Hold.fence()` is a comparison for `txn`"
-        )
+        raise Invalid(f"`fence` must be a Fence, such as `hold.fence()`, not {fence!r}")
     return {fence.kind: to_bytes(fence.name), "token": fence.token}

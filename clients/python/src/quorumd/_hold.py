@@ -13,10 +13,10 @@ from ._cancel import CancelOnLoss
 from ._child import Argument, Child, RunOptions
 from ._codec import Data, Duration, deadline_after, seconds, to_bytes
 from ._errors import Error, HoldLost, Invalid, LeaseNotFound
+from ._fence import HoldFence
 from ._follower import LEASE_ENDED, RELEASED, Standing
 from ._guard import AsyncOwner
 from ._own_lease import LEAVE_WITHIN
-from ._txn import Compare
 from ._wait import NEVER, now
 from .messages import HoldState, Loss, ReleaseAnswer
 
@@ -93,9 +93,20 @@ class BaseHold:
             3 * needed,
         )
 
-    def fence(self) -> Compare:
-        """Returns a condition for `txn` that is false before the next holder begins."""
-        return Compare(self._place, "create_revision", "==", self.token)
+    def fence(self) -> HoldFence:
+        """Returns the `fence` for writes that only this holder may make.
+
+        It is also a comparison for `txn`, which is false before the next holder begins.
+        """
+        return HoldFence(
+            kind="election" if self._place.startswith("_elections/") else "lock",
+            name=self.name,
+            token=self.token,
+            key=self._place,
+            field="create_revision",
+            op="==",
+            value=self.token,
+        )
 
     def on_lost(self, callback: Callable[[Loss], object]) -> None:
         """Calls a function in another thread when the lock is lost, but not after a release."""

@@ -149,7 +149,7 @@ class KeyRequests:
     ) -> TxnAnswer:
         """Executes `then` if all comparisons hold, and otherwise `or_else`, in one revision."""
         compares = tuple(compares)
-        if any(isinstance(compare, Fence) for compare in compares):
+        if any(isinstance(it, Fence) and not isinstance(it, Compare) for it in compares):
             raise Invalid("a Fence is not a comparison: pass it as `fence=`")
 
         request = {

@@ -156,6 +156,11 @@ class BaseLeadership(abc.ABC):
         """Returns the `fence` for writes that only this leader may make."""
         return Fence("election", self.name, self.token)
 
+    def remaining(self) -> float:
+        """Returns the seconds until another can lead, or 0 once the work must stop."""
+        state = self._term().state()
+        return 0.0 if state.loss else max(0.0, state.valid_until - now())
+
     def check(self) -> None:
         """Raises `HoldLost` if the work must stop. This only reads the clock."""
         if loss := self._term().state().loss:

@@ -10,11 +10,11 @@ import weakref
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from ._call import Call, Daemon, random_key
+from ._call import Call, Daemon, Lines, random_key
 from ._codec import duration_text
-from ._errors import Error, LeaseNotFound
+from ._errors import Error, LeaseNotFound, LockHeld
 from ._exec import bound_leases, left_behind
-from ._wait import NEVER, Wakeup, block, in_thread, now, unless_returned
+from ._wait import NEVER, Wakeup, block, in_thread, now, sleep_until, unless_returned
 from .messages import KeepaliveAnswer, LeaseAnswer, LeaseView
 
 if TYPE_CHECKING:
@@ -52,31 +52,63 @@ class OwnLease:
         self.children: list[Child] = []
         """The commands that must end before the lease does."""
         self._pid = os.getpid()
-        self._grant: Call | None = None
+        self._repeat_grant: Callable[[float], Awaitable[str]] | None = None
+        """Retries a request whose outcome is unknown for some time, and returns its lease."""
         self._revocation_key = random_key()
         self.is_abandoned = False
+        self._has_cleaned_up = False
         self.has_ended = False
         self.has_lapsed = False
         """True if the thread that renews the lease has found it gone."""
 
-    async def grant(self, info: str | None, retry_for: float) -> None:
+    async def grant(
+        self, info: str | None, retry_for: float, entry: Call | None = None
+    ) -> Lines | None:
+        """`entry` requests a queue entry together with a lease that this process renews.
+
+        Returns the stream of that request if it has created the lease, which saves a commit.
+        """
         unless_returned(self.abandon)
         request = functools.partial(self._request, info, retry_for)
+        lines = None
         try:
             if self.is_bound:
                 self.id = await self.daemon.unless_agent(request) or ""
             if not self.id:
                 self.is_bound = False
-                self.id = await request()
+                lines = await self._enter(entry, retry_for) if entry else None
+                self.id = self.id or await request()
                 if not self.outlives_process:
                     in_thread(self._renew)
         except BaseException as error:
             if isinstance(error, Error) and error.applied == "no":
-                self._grant = None
+                self._repeat_grant = None
             self.abandon()
+            if lines:
+                lines.close()
             raise
         if not self.outlives_process:
             bound_leases().add(self.daemon.pool.path, self.id)
+        return lines
+
+    async def _enter(self, entry: Call, retry_for: float) -> Lines | None:
+        """Returns None if the request is refused as invalid, as every member of 0.8.0 does."""
+
+        async def repeat(patience: float) -> str:
+            lines, lease = await entry.within(retry_for=patience).stream_with_lease()
+            lines.close()
+            return lease
+
+        entry.write(random_key(), retry_for=retry_for)
+        self._repeat_grant = repeat
+        try:
+            lines, self.id = await entry.stream_with_lease()
+        except Error as error:
+            if error.code != "invalid_request":
+                raise
+            self._repeat_grant = None
+            return None
+        return lines
 
     async def _request(self, info: str | None, retry_for: float) -> str:
         async def send(pid: str | None) -> LeaseAnswer:
@@ -84,7 +116,11 @@ class OwnLease:
             call.write(random_key(), retry_for=retry_for).json(
                 ttl=duration_text(self.ttl), bind="process" if self.is_bound else "none", info=info
             )
-            self._grant = None if self.outlives_process else call
+
+            async def repeat(patience: float) -> str:
+                return (await call.within(retry_for=patience).with_validity(LeaseAnswer)).lease
+
+            self._repeat_grant = None if self.outlives_process else repeat
             return await call.with_validity(LeaseAnswer)
 
         return (await self._with_pid(send)).lease
@@ -162,7 +198,7 @@ class OwnLease:
         self.keep()
         self.stop_renewer()
         is_over = self.has_ended or self.is_abandoned or self.is_inherited
-        if (self.id or self._grant) and not is_over:
+        if (self.id or self._repeat_grant) and not is_over:
             with contextlib.suppress(RuntimeError):  # The interpreter exits, and starts no thread.
                 in_thread(self._revoke_patiently)
                 self.is_abandoned = True
@@ -170,17 +206,24 @@ class OwnLease:
     async def _revoke_patiently(self) -> None:
         patience = self.ttl + _AWAY_MAX
         try:
-            if not self.id and (grant := self._grant):
-                # A bound lease that nobody knows would last as long as this process, and its
-                # substitute would count against the agent's rule. The same idempotency key
-                # returns the same lease.
-                self.id = (await grant.within(retry_for=patience).with_validity(LeaseAnswer)).lease
+            if not self.id and (repeat := self._repeat_grant):
+                # A bound lease that nobody knows would last as long as this process, and any other
+                # could block a queue for its TTL. The same idempotency key returns the same lease.
+                self.id = await repeat(patience)
             if self.id:
                 await self._delete(self._call("DELETE").within(retry_for=patience), NEVER)
-        except LeaseNotFound:
+        except (LeaseNotFound, LockHeld):
             pass
         except Error as error:
             _log.warning("a lease that is no longer needed could not be revoked: %s", error)
+        finally:
+            self._has_cleaned_up = True
+
+    async def await_cleanup(self, within: float) -> None:
+        """Waits for the thread that `abandon` has started, which an exit would not do."""
+        give_up = now() + within
+        while self.is_abandoned and not self._has_cleaned_up and now() < give_up:
+            await sleep_until(now() + 0.005)
 
     async def _delete(self, call: Call, within: float) -> None:
         for child in list(self.children):
