@@ -3865,6 +3865,7 @@ components:
       description: "Everything that should run in the cluster."
       properties:
         drained: {"description":"The hosts that are drained.","items":{"type":"string"},"type":"array"}
+        paused: {"description":"The names that are paused, but belong to no entry, as after a rebuild from a backup.","items":{"type":"string"},"type":"array"}
         services: {"description":"The entries, ordered by kind and name.","items":{"$ref":"#/components/schemas/ServiceView"},"type":"array"}
         stale: {"description":"True if this node has no leader or has not caught up, so that the list may be out of date.","type":"boolean"}
       required: ["services","drained","stale"]
