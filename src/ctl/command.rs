@@ -29,7 +29,7 @@ use super::commands::cluster::cluster_status;
 use super::commands::diagnosis::debug::DebugArchive;
 use super::commands::diagnosis::doctor::Doctor;
 use super::commands::elect::Elect;
-use super::commands::files::Files;
+use super::commands::files::{Files, Templates};
 use super::commands::key_log::{Forget, Log, Undo};
 use super::commands::kv::{Compact, Delete, Get, List, Put, Txn};
 use super::commands::lease::LeaseCommand;
@@ -230,6 +230,8 @@ pub(super) enum Command {
         #[arg(num_args = 0..=1, default_missing_value = "1m")]
         wait: Option<Duration>,
     },
+    #[command(name = "__templates", hide = true)]
+    Templates(Templates),
     /// Create, list and revoke join tokens
     #[command(subcommand)]
     Token(TokenCommand),
@@ -467,6 +469,7 @@ impl CommandLine {
                     if cluster { cluster_status(session).await } else { status(session).await };
                 shown.map_err(Failure::into_read_failure)
             }
+            Command::Templates(templates) => templates.run(),
             Command::Token(token) => token.run(session).await,
             Command::Top => top(session).await,
             Command::Txn(txn) => txn.run(session).await,

@@ -76,6 +76,7 @@ impl MembersOnly {
             | Command::Once(_)
             | Command::Put(_)
             | Command::Status { cluster: false, .. }
+            | Command::Templates(_)
             | Command::Txn(_)
             | Command::Undo(_)
             | Command::UnitStop(_)

@@ -23,8 +23,28 @@ pub(crate) struct Files {
     once: bool,
 }
 
+// The child process of `quorumctl files` that renders its templates.
+#[derive(Args, Debug)]
+pub(crate) struct Templates {
+    #[arg(long)]
+    parent: u32,
+}
+
+impl Templates {
+    pub(crate) fn run(self) -> Result<u8, Failure> {
+        files::serve_templates(self.parent)?;
+        Ok(SUCCESS)
+    }
+}
+
 impl Files {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let result = self.check_or_follow(session).await;
+        files::stop_template_process();
+        result
+    }
+
+    async fn check_or_follow(self, session: &Session) -> Result<u8, Failure> {
         let wrong = |errors| Failure::new(USAGE, errors);
         if self.check {
             for warning in files::check(&self.config).map_err(wrong)?.warnings {
@@ -40,7 +60,7 @@ impl Files {
         }
         let options = options.map_err(wrong)?;
         if self.once {
-            let result = files::run_once(client, options).await;
+            let result = files::run_once(client, &self.config, options).await;
             let line = result.map_err(|failures| Failure::new(FAILED, failures))?;
             session.output.print(&line, line.clone())?;
         } else {

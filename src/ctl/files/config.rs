@@ -11,13 +11,14 @@ use quorumd_support::yaml::{
 };
 
 use super::command::PLACEHOLDER;
+use super::inputs::Inputs;
 use super::options::{
     ContentOptions, EntryOptions, FileOptions, Format, OnConflict, OnMissing, OnVanish, Options,
     PublishOptions,
 };
 use super::target_file::Ownership;
-use super::template;
 use super::variables::{self, Variables};
+use super::{template, template_process};
 
 /// Longest name of an entry, which becomes part of a file name.
 const ENTRY_NAME_BYTES_MAX: usize = 64;
@@ -55,9 +56,12 @@ pub fn check(path: &Path) -> Result<Options, String> {
             check(script_fault(program).map_or(Ok(()), |why| Err(format!("{program}: {why}"))));
         }
         if let ContentOptions::Template { path, .. } = &entry.content {
-            check(template::read(path).and_then(|text| {
-                template::check(&text).map_err(|error| format!("{}: {error}", path.display()))
-            }));
+            let inputs = Inputs::empty(entry).into();
+            let found = template::read(path).map(|text| template_process::check(&text, &inputs));
+            for error in found.iter().flatten() {
+                check(Err(format!("{}: {error}", path.display())));
+            }
+            check(found.map(drop));
         }
     }
     if errors.is_empty() { Ok(options) } else { Err(errors.join("\n")) }

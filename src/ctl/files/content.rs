@@ -8,8 +8,8 @@ use quorumd_base::limits;
 use super::failure::Failure;
 use super::inputs::Inputs;
 use super::options::{ContentOptions, FileOptions, Format, OnMissing};
-use super::template;
 use super::variables::variable;
+use super::{template, template_process};
 
 /// Returns the content that the file should have, or `None` if the file should not exist. On an
 /// error the file stays as it is.
@@ -27,9 +27,9 @@ pub(super) fn make(entry: &FileOptions, inputs: &Arc<Inputs>) -> Result<Option<V
             None => return missing(entry.on_missing, format!("no key begins with {prefix:?}")),
         },
         ContentOptions::Template { path, .. } => {
-            let rendered = template::render(&template::read(path)?, inputs);
+            let rendered = template_process::render(&template::read(path)?, inputs);
             let reason = format!("cannot render {}", path.display());
-            rendered.map_err(|error| Failure::with_private(reason, error))?
+            rendered.map_err(|error| Failure::with_private(reason, error))?.into_bytes()
         }
     };
     if bytes.len() > limits::RENDERED_BYTES_MAX {

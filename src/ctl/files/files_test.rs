@@ -387,6 +387,14 @@ async fn a_background_process_that_keeps_the_output_open_delays_nothing() {
     assert_eq!(run(&argv, Duration::from_secs(20)).await, Ok(()));
 }
 
+#[tokio::test]
+async fn a_background_process_that_keeps_writing_delays_nothing() {
+    let directory = tempfile::tempdir().unwrap();
+    let script =
+        format!("while [ -d {} ]; do echo; sleep 0.01; done &", directory.path().display());
+    assert_eq!(run(&["/bin/sh", "-c", &script], Duration::from_secs(20)).await, Ok(()));
+}
+
 #[test]
 fn hostile_names_are_not_published_but_reported() {
     let directory = tempfile::tempdir().unwrap();
@@ -403,13 +411,15 @@ fn hostile_names_are_not_published_but_reported() {
         fs::write(path.join(name), "x").unwrap();
     }
     symlink("a", path.join("link")).unwrap();
-    fs::create_dir(path.join("sub")).unwrap();
+    for name in ["sub", "lost+found"] {
+        fs::create_dir(path.join(name)).unwrap();
+    }
     fs::write(path.join("long"), "x".repeat(limits::VALUE_BYTES_MAX + 1)).unwrap();
     let listed = PublishedDirectory::list(path).unwrap();
     assert_eq!(listed.files.keys().collect::<Vec<_>>(), ["A-b_c.1", "a", "x..y"]);
     assert_eq!(listed.present.keys().collect::<Vec<_>>(), ["link", "long", "sub"]);
-    assert_eq!(listed.skipped.len(), 6);
-    let told = listed.skipped.concat();
+    assert_eq!(listed.misnamed.len(), 6);
+    let told = listed.misnamed.concat();
     assert!(!told.contains('\n') && !told.contains('\x1b'), "{told}");
     let stamp = listed.files["a"];
     assert_eq!(listed.read("a", stamp).unwrap(), Some(b"x".to_vec()));
@@ -453,26 +463,11 @@ fn an_owner_or_group_is_given_up_only_if_no_reader_needs_it() {
 }
 
 #[test]
-fn a_namespace_that_contains_itself_is_an_error() {
+fn a_namespace_carries_values_out_of_loops_and_blocks() {
     let run = |rest: &str| {
         let text = "{% set a = namespace(x=[]) %}{% set b = namespace() %}\n".to_owned() + rest;
         render(&text, &Arc::new(Inputs::given(&[], &[], &[])))
     };
-    for cycle in [
-        "{% set a.x = a %}{{ a }}",
-        "{%-set a.x = a.x + [{'y': a}]-%}{{ a | tojson }}",
-        "{% set a.x = [a] | reverse %}{{ a }}",
-        "{% set c = a %}{% set a.x, b.x = b, c %}{{ a ~ '' }}",
-        "{% for i in range(999) %}{% set a.x = a.x + [i] %}{% endfor %}{% set a.y = [a] %}",
-        "{% set a.x = range(60000) | list %}{% set a.x = a.x + [a] %}",
-        "{% set a.x | default(a, true) %}{% endset %}",
-        "{% set c = namespace(x=a).x %}{% set c.x = a %}",
-        "{% set b.x = namespace() %}{% set b.x.y = b.x %}",
-        "{% set a.x, b.x = b, b %}{{ a }}",
-    ] {
-        let error = run(cycle).unwrap_err();
-        assert!(error.starts_with("line 2:") && error.contains("contain itself"), "{error}");
-    }
     for (valid, expected) in [
         ("  {% set a.x = b %}\n{% set a.x.y = '%}' -%}  {{ b.y }}", "%}"),
         ("{% for i in range(40) %}{% set a.x = [a.x, a.x] %}{% endfor %}{{ a.x | length }}", "2"),

@@ -9,7 +9,7 @@ use quorumd_client::{
     Client, Code, Consistency, Error, GetOptions, HexId, ListOptions, ReadOptions, Record,
     ServiceView, StatusAnswer, Target, TxnOperation, TxnRequest, WriteOptions,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::options::{ContentOptions, FileOptions};
 
@@ -51,9 +51,13 @@ impl Position {
         ReadOptions { consistency, ..ReadOptions::default() }
     }
 
-    /// Returns true if both are of the same cluster and `self` is the newer state.
+    /// Returns true if both are of the same cluster and `self` is the newer state. A rollback that
+    /// undoes a restore brings an earlier epoch back, but then its revision rises above all others.
     pub(super) fn is_newer_than(&self, other: &Self) -> bool {
-        self.cluster == other.cluster && (self.epoch, self.revision) > (other.epoch, other.revision)
+        self.cluster == other.cluster
+            && self != other
+            && self.epoch >= other.epoch
+            && self.revision >= other.revision
     }
 
     /// Returns true if `self` is the state `earlier`, or a later one of the same epoch.
@@ -102,8 +106,9 @@ pub(super) struct Inputs {
 }
 
 /// The records of one key or prefix.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct TargetKeys {
+    #[serde(deserialize_with = "read_target")]
     pub(super) target: Target,
     /// In byte order. Incomplete if they exceed what one file may read.
     records: Vec<Record>,
@@ -111,6 +116,20 @@ pub(super) struct TargetKeys {
     bytes: usize,
     /// Changes whenever one of the keys is set or deleted.
     stamp: u64,
+}
+
+/// Reads a serialized target. Those of a configuration file are always text.
+fn read_target<'de, D: Deserializer<'de>>(from: D) -> Result<Target, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "snake_case")]
+    enum Text {
+        Key(String),
+        Prefix(String),
+    }
+    Ok(match Text::deserialize(from)? {
+        Text::Key(key) => Target::Key(key.into()),
+        Text::Prefix(prefix) => Target::Prefix(prefix.into()),
+    })
 }
 
 /// Returns the status of a daemon that has started. A starting daemon does not know its cluster.
@@ -248,6 +267,13 @@ impl TargetKeys {
 impl Inputs {
     pub(super) fn new(position: Position) -> Self {
         Self { position, parts: Vec::new(), services: Vec::new() }
+    }
+
+    /// Returns the inputs that an entry would have if none of its keys existed.
+    pub(super) fn empty(entry: &FileOptions) -> Self {
+        let part = |target| Arc::new(TargetKeys::new(target, Vec::new()));
+        let parts = targets(entry).into_iter().map(part).collect();
+        Self { parts, ..Self::new(Position::default()) }
     }
 
     /// Adds the keys of the next target. Fails if the file may not read so much.

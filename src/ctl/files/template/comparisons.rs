@@ -1,201 +1,133 @@
-//! Refuses to compare text with a number, in operators, tests and filters.
+//! Refuses to take text for a number or a switch.
 //!
-//! The value of a key is always text, so this is the usual result of a forgotten `| int`. minijinja
-//! would find that `"8"` is greater than 100, and is not 8.
+//! The value of a key is always text, so this is the usual result of a forgotten `| int` or
+//! `| bool`. minijinja would find that `"8"` is greater than 100, and that `"false"` is true.
 
-use minijinja::value::{Kwargs, Rest, ValueKind};
-use minijinja::{Environment, Error, State, Value, filters, tests};
+use minijinja::value::ValueKind::{Bool, Iterable, Map, Number, Seq, String};
+use minijinja::{Error, State, Value, tests};
 
 use super::conversions::parse_bool;
-use super::operators::COMPARE;
-use super::{attributes_of, refused};
+use super::refused;
+use super::undefined::{all_defined, defined};
 
-/// Each operator, with the names that it has as a test.
-const TESTS: [(&str, &[&str]); 7] = [
-    ("==", &["==", "eq", "equalto"]),
-    ("!=", &["!=", "ne"]),
-    ("<", &["<", "lt", "lessthan"]),
-    ("<=", &["<=", "le"]),
-    (">", &[">", "gt", "greaterthan"]),
-    (">=", &[">=", "ge"]),
-    ("in", &["in"]),
-];
+const CONVERT: &str = "convert the text with `| int` or `| float`";
 
-type OrderingFilter = fn(&State<'_, '_>, Value, Kwargs) -> Result<Value, Error>;
-
-pub(super) fn add_to(environment: &mut Environment<'_>) {
-    environment.add_function(COMPARE, compare_chain);
-    for (operator, names) in TESTS {
-        for name in names {
-            environment.add_test(*name, move |state: &State, left: &Value, right: &Value| {
-                compare(state, left, operator, right)
-            });
-        }
-    }
-
-    for (name, truth) in [("false", false), ("true", true)] {
-        environment.add_test(name, move |value: Value| {
-            let truth = Value::from(truth);
-            check_equality(&value, &truth).map(|()| tests::is_sameas(&value, &truth))
-        });
-    }
-    environment.add_test("odd", |value: Value| number(value).map(tests::is_odd));
-    environment.add_test("even", |value: Value| number(value).map(tests::is_even));
-    environment.add_test("divisibleby", |value: Value, divisor: Value| {
-        match (number(value)?, number(divisor)?) {
-            (_, divisor) if !divisor.is_true() => Err(refused("cannot divide by zero")),
-            (value, divisor) => Ok(tests::is_divisibleby(&value, &divisor)),
-        }
-    });
-
-    let ordering: [(&str, OrderingFilter); 3] =
-        [("max", filters::max), ("min", filters::min), ("sort", filters::sort)];
-    for (name, filter) in ordering {
-        environment.add_filter(name, move |state: &mut State, items: Value, options: Kwargs| {
-            let attributes: Option<&str> = options.peek("attribute")?;
-            // `sort` accepts several.
-            for attribute in attributes.map_or(vec![None], |it| it.split(',').map(Some).collect()) {
-                let keys = attributes_of(state, &items, attribute)?;
-                let mut keys = sort_keys(state, &keys)?;
-                // Sorting by name is usual, even if the names are numbers.
-                if name != "sort" {
-                    keys.sort();
-                    keys.windows(2).try_for_each(|pair| check_comparison(&pair[0], &pair[1]))?;
-                }
-            }
-            filter(state, items, options)
-        });
-    }
-    environment.add_filter("dictsort", dictsort);
-}
-
-/// Evaluates operands with operators between them, as in `1 < a <= 9`.
-fn compare_chain(state: &mut State<'_, '_>, chain: Rest<Value>) -> Result<bool, Error> {
-    if let Some(undefined) = chain.iter().find(|operand| operand.is_undefined()) {
-        // minijinja's own error says which name is undefined.
-        filters::string(state, undefined)?;
-    }
-    for link in chain.windows(3).step_by(2) {
-        if !compare(state, &link[0], link[1].as_str().unwrap_or_default(), &link[2])? {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-fn compare(
-    state: &State<'_, '_>,
-    left: &Value,
-    operator: &str,
-    right: &Value,
-) -> Result<bool, Error> {
-    match operator {
-        "in" => contains(state, right, left),
-        "not in" => contains(state, right, left).map(|is_in| !is_in),
-        "==" => check_equality(left, right).map(|()| left == right),
-        "!=" => check_equality(left, right).map(|()| left != right),
-        "<" => check_comparison(left, right).map(|()| left < right),
-        "<=" => check_comparison(left, right).map(|()| left <= right),
-        ">" => check_comparison(left, right).map(|()| left > right),
-        ">=" => check_comparison(left, right).map(|()| left >= right),
-        _ => Err(refused("unknown operator")),
+/// Returns the kind of comparison that a test makes.
+pub(super) fn operator_of(test: &str) -> Option<&'static str> {
+    match test {
+        "==" | "!=" | "eq" | "equalto" | "ne" => Some("=="),
+        "<" | "<=" | "le" | "lessthan" | "lt" => Some("<"),
+        ">" | ">=" | "ge" | "greaterthan" | "gt" => Some("<"),
+        "in" => Some("in"),
+        _ => None,
     }
 }
 
-fn contains(state: &State<'_, '_>, container: &Value, item: &Value) -> Result<bool, Error> {
+/// Checks the operands of an operator. `==` and `<` also stand for the others of their kind.
+pub(super) fn check_operator(state: &State, operator: &str, all: &[Value]) -> Result<(), Error> {
+    // A map has names and values in turn, and its values may be undefined.
+    let step = if operator == "{}" { 2 } else { 1 };
+    all.iter().step_by(step).try_for_each(|operand| defined(state, operand))?;
+    match (operator, all) {
+        ("if", [it]) if it.is_true() && it.as_str().and_then(parse_bool) == Some(false) => {
+            Err(refused("this text would count as true: write `| bool`, or `!= \"\"` for any text"))
+        }
+        ("+", _) if all.iter().all(is_plain_number) => {
+            Err(refused(format!("cannot add numbers as text: {CONVERT}, or join it with `~`")))
+        }
+        ("*", _) if all.iter().any(is_plain_number) => {
+            Err(refused(format!("cannot multiply a number as text: {CONVERT}")))
+        }
+        ("~", _) => all.iter().try_for_each(|operand| all_defined(state, operand)),
+        ("==", [left, right]) => check_equality(state, left, right),
+        ("<", [left, right]) => check_comparison(left, right),
+        ("in", [item, container]) => check_search(state, item, container),
+        _ => Ok(()),
+    }
+}
+
+/// Returns true for text such as `8` and `-0.5`, but not for the `1.` in `major + "." + minor`.
+fn is_plain_number(value: &Value) -> bool {
+    let text = value.as_str().unwrap_or_default().trim();
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|it| it.is_ascii_digit());
+    text.strip_prefix('-').unwrap_or(text).splitn(2, '.').all(is_digits)
+}
+
+fn check_search(state: &State, item: &Value, container: &Value) -> Result<(), Error> {
     match container.kind() {
-        ValueKind::String if item.kind() == ValueKind::String => {
-            tests::is_in(state, item, container)
-        }
-        ValueKind::Iterable | ValueKind::Map | ValueKind::Seq => {
-            let is_in = tests::is_in(state, item, container)?;
-            if !is_in {
-                // The names of a map are alike, and reading all would make each lookup slow.
-                let count = if container.kind() == ValueKind::Map { 1 } else { usize::MAX };
-                container.try_iter()?.take(count).try_for_each(|it| check_equality(item, &it))?;
-            }
-            Ok(is_in)
-        }
+        String if item.kind() == String => Ok(()),
+        Iterable | Map | Seq if tests::is_in(state, item, container)? => all_defined(state, item),
+        // The names of a map are alike, and reading all would make each lookup slow.
+        Map => container.try_iter()?.take(1).try_for_each(|it| check_equality(state, item, &it)),
+        Iterable | Seq => container.try_iter()?.try_for_each(|it| check_equality(state, item, &it)),
         kind => Err(refused(format!("cannot search for a {} in a {kind}", item.kind()))),
     }
 }
 
 /// Only text that could be converted is refused, because JSON may have either `80` or `"auto"`.
-fn check_equality(left: &Value, right: &Value) -> Result<(), Error> {
-    if left.kind() == ValueKind::Seq && right.kind() == ValueKind::Seq {
-        let deciding = left.try_iter()?.zip(right.try_iter()?).find(|(one, other)| one != other);
-        return deciding.map_or(Ok(()), |(one, other)| check_equality(&one, &other));
-    }
+fn check_equality(state: &State, left: &Value, right: &Value) -> Result<(), Error> {
+    // Lists and maps of different lengths are unequal whatever their items.
+    let check = if left.len() == right.len() { all_defined } else { defined };
+    check(state, left).and(check(state, right))?;
+
+    let (left, right) = deciding_pair(left, right)?;
     let lacks_conversion = |text: &Value, other: &Value| match (text.as_str(), other.kind()) {
-        (Some(text), ValueKind::Number) => text.trim().parse().is_ok_and(f64::is_finite),
-        (Some(text), ValueKind::Bool) => !text.is_empty() && parse_bool(text).is_some(),
+        (Some(text), Number) => text.trim().parse().is_ok_and(f64::is_finite),
+        (Some(text), Bool) => !text.is_empty() && parse_bool(text).is_some(),
         _ => false,
     };
-    match lacks_conversion(left, right) || lacks_conversion(right, left) {
-        true => Err(mismatch(left, right)),
+    match lacks_conversion(&left, &right) || lacks_conversion(&right, &left) {
+        true => Err(mismatch(&left, &right)),
         false => Ok(()),
     }
 }
 
-/// Also refuses two texts whose order is not that of their numbers, such as `"8"` and `"100"`.
 fn check_comparison(left: &Value, right: &Value) -> Result<(), Error> {
+    let (left, right) = deciding_pair(left, right)?;
+    // Other spellings, such as `1e3`, could be names. They pass if both orders agree.
     let number = |value: &Value| value.as_str()?.trim().parse::<f64>().ok();
-    let of_numbers =
-        number(left).zip(number(right)).and_then(|(one, other)| one.partial_cmp(&other));
-    match of_numbers {
-        Some(order) if order.is_ne() && order != left.cmp(right) => Err(refused(
-            "cannot compare numbers as text: convert the text with `| int` or `| float`",
-        )),
-        _ => check_order(left, right),
+    let order = number(&left).zip(number(&right)).and_then(|(one, other)| one.partial_cmp(&other));
+    let is_misordered = order.is_some_and(|order| order.is_ne() && order != left.cmp(&right));
+    if is_misordered || (is_plain_number(&left) && is_plain_number(&right)) {
+        return Err(refused(format!("cannot compare numbers as text: {CONVERT}")));
     }
+    check_kinds(&left, &right)
 }
 
-fn check_order(left: &Value, right: &Value) -> Result<(), Error> {
-    use ValueKind::{Bool, Iterable, Number, Seq, String};
+/// Checks that two values have an order.
+pub(super) fn check_kinds(left: &Value, right: &Value) -> Result<(), Error> {
+    let (left, right) = deciding_pair(left, right)?;
     match (left.kind(), right.kind()) {
         (Bool | Number, Bool | Number) | (String, String) => Ok(()),
-        (Iterable | Seq, Iterable | Seq) => {
-            let deciding =
-                left.try_iter()?.zip(right.try_iter()?).find(|(one, other)| one != other);
-            deciding.map_or(Ok(()), |(one, other)| check_order(&one, &other))
-        }
-        _ => Err(mismatch(left, right)),
+        (Iterable | Seq, Iterable | Seq) => Ok(()),
+        _ => Err(mismatch(&left, &right)),
     }
 }
 
-/// Returns the items of `keys`, if they have an order.
-fn sort_keys(state: &State<'_, '_>, keys: &Value) -> Result<Vec<Value>, Error> {
-    let mut checked: Vec<Value> = Vec::new();
-    for key in keys.try_iter()? {
-        state.consume_fuel(1)?;
-        if let Some(previous) = checked.last() {
-            check_order(previous, &key)?;
-        }
-        checked.push(key);
+/// Checks the values by which `filter` orders its items.
+pub(super) fn check_order(filter: &str, attribute: &str, keys: &Value) -> Result<(), Error> {
+    let mut keys = Vec::from_iter(keys.try_iter()?);
+    keys.sort();
+    // It is usual to sort names, even if some or all of them are numbers.
+    let are_names = matches!(attribute, "key" | "name") || !keys.iter().all(is_plain_number);
+    let check = if filter == "sort" && are_names { check_kinds } else { check_comparison };
+    keys.windows(2).try_for_each(|pair| check(&pair[0], &pair[1]))
+}
+
+/// Of two lists, returns the first items that differ. Otherwise returns the values themselves.
+fn deciding_pair(left: &Value, right: &Value) -> Result<(Value, Value), Error> {
+    if matches!((left.kind(), right.kind()), (Iterable | Seq, Iterable | Seq))
+        && let Some(pair) = left.try_iter()?.zip(right.try_iter()?).find(|pair| pair.0 != pair.1)
+    {
+        return deciding_pair(&pair.0, &pair.1);
     }
-    Ok(checked)
+    Ok((left.clone(), right.clone()))
 }
 
-fn dictsort(state: &mut State<'_, '_>, map: &Value, options: Kwargs) -> Result<Value, Error> {
-    let by: Option<&str> = options.peek("by")?;
-    let column = if by == Some("value") { "1" } else { "0" };
-    let pairs = filters::dictsort(map, options)?;
-    let keys = attributes_of(state, &pairs, Some(column))?;
-    sort_keys(state, &keys).map(|_| pairs)
-}
-
-fn number(value: Value) -> Result<Value, Error> {
-    match value.kind() {
-        ValueKind::Bool | ValueKind::Number => Ok(value),
-        _ => Err(mismatch(&value, &Value::from(0))),
-    }
-}
-
-fn mismatch(left: &Value, right: &Value) -> Error {
-    use ValueKind::{Bool, Number, String};
+pub(super) fn mismatch(left: &Value, right: &Value) -> Error {
     refused(match (left.kind(), right.kind()) {
         (String, Number) | (Number, String) => {
-            "cannot compare text with a number: convert the text with `| int` or `| float`".into()
+            format!("cannot compare text with a number: {CONVERT}")
         }
         (String, Bool) | (Bool, String) => {
             "cannot compare text with a boolean: convert the text with `| bool`".into()

@@ -1,20 +1,31 @@
-//! The filters that convert the text of a key: `bool`, `int`, `float`, `fromjson` and `word`.
+//! The filters and tests that quorumd adds or replaces.
 //!
-//! All ignore whitespace around the text, such as the line break of `echo 20 | quorumctl put`.
+//! Those that read the text of a key ignore whitespace around it, such as the line break of
+//! `echo 20 | quorumctl put`.
 
-use minijinja::value::Kwargs;
-use minijinja::{Environment, Error, State, Value, filters};
+use std::collections::BTreeMap;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use minijinja::value::{Kwargs, StringInput, ValueKind, from_args};
+use minijinja::{Environment, Error, State, Value, filters, tests};
 use quorumd_support::yaml::Tree;
 
 use super::refused;
 use crate::json_tree::{self, RepeatedNames};
 
 pub(super) fn add_to(environment: &mut Environment<'_>) {
+    environment.add_filter("b64decode", from_base64);
+    environment.add_filter("b64encode", |text: &str| BASE64_STANDARD.encode(text));
     environment.add_filter("bool", to_bool);
     environment.add_filter("float", to_float);
     environment.add_filter("fromjson", from_json);
+    environment.add_filter("indent", indent);
     environment.add_filter("int", to_int);
+    environment.add_filter("tojson", |value: Value, indent: Option<Value>, options: Kwargs| {
+        filters::tojson(&sorted(value)?, indent, options)
+    });
     environment.add_filter("word", to_word);
+    environment.add_test("sequence", |it: &Value| !it.is_undefined() && tests::is_sequence(it));
 }
 
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
@@ -64,6 +75,39 @@ fn to_word(text: &str) -> Result<String, Error> {
     match !word.is_empty() && word.bytes().all(is_plain) {
         true => Ok(word.to_owned()),
         false => Err(refused("a value is not a single plain word")),
+    }
+}
+
+fn from_base64(text: &str) -> Result<String, Error> {
+    // The program `base64` wraps its lines.
+    let bytes = BASE64_STANDARD.decode(String::from_iter(text.split_whitespace()));
+    let bytes = bytes.map_err(|error| refused(format!("not valid base64: {error}")))?;
+    String::from_utf8(bytes).map_err(|_| refused("the result of `b64decode` is no UTF-8 text"))
+}
+
+/// Unlike Jinja2, minijinja drops the last line break.
+fn indent(
+    text: String,
+    width: Option<usize>,
+    first: Option<bool>,
+    blank: Option<bool>,
+    options: Kwargs,
+) -> Result<Value, Error> {
+    let arguments = [Value::from(text + "\n")];
+    let (text,): (StringInput<'_>,) = from_args(&arguments)?;
+    filters::indent(text, width, first, blank, options)
+}
+
+/// Returns a copy in which all maps are sorted by name.
+fn sorted(value: Value) -> Result<Value, Error> {
+    match value.kind() {
+        ValueKind::Iterable | ValueKind::Seq => value.try_iter()?.map(sorted).collect(),
+        ValueKind::Map => {
+            let pair = |name: Value| Ok((name.clone(), sorted(value.get_item(&name)?)?));
+            let pairs: Result<BTreeMap<_, _>, Error> = value.try_iter()?.map(pair).collect();
+            pairs.map(Value::from_pairs)
+        }
+        _ => Ok(value),
     }
 }
 

@@ -4,13 +4,15 @@
 //! and comments. But they also join `server a{% endif %}` to the next line. A `+` in a delimiter
 //! turns them off for that tag, so the tags of all lines with text get one.
 
-use super::source::{Kind, Piece, pieces, tokens};
+use minijinja::Error;
+
+use super::source::{Piece, pieces};
 
 const LINE_BREAKS: [char; 2] = ['\n', '\r'];
 
 /// Returns the template with these markers. Those that its author has written stay.
-pub(super) fn with_markers(source: &str) -> String {
-    let pieces = pieces(source);
+pub(super) fn with_markers(source: &str) -> Result<String, Error> {
+    let pieces = pieces(source)?;
     let mut lines = Lines { all: vec![Line::default()], current: 0, blocks: Vec::new() };
     let line_of_piece: Vec<usize> = (0..pieces.len()).map(|at| lines.read(&pieces, at)).collect();
 
@@ -18,9 +20,9 @@ pub(super) fn with_markers(source: &str) -> String {
     // The line of the previous piece, if that is a tag which disappears with its line.
     let mut disappearing = None;
     for (piece, line) in pieces.iter().zip(line_of_piece) {
-        let Piece { kind, open, mut inner, close } = *piece;
+        let Piece { open, mut inner, close } = *piece;
         let Line { has_text, has_part_of_block } = lines.all[line];
-        if kind == Kind::Text && disappearing.is_some() {
+        if open.is_empty() && disappearing.is_some() {
             // minijinja keeps the blanks after a tag, and with them the line break.
             let rest = inner.trim_start_matches([' ', '\t']);
             if rest.starts_with(LINE_BREAKS) || (rest.is_empty() && disappearing == Some(line)) {
@@ -29,12 +31,12 @@ pub(super) fn with_markers(source: &str) -> String {
         }
         disappearing = (!has_text && close.len() == 2).then_some(line);
 
-        let is_kept = has_text && matches!(kind, Kind::Comment | Kind::Statement);
+        let is_kept = has_text && matches!(open.get(..2), Some("{#" | "{%"));
         let indentation = if is_kept && !has_part_of_block && open.len() == 2 { "+" } else { "" };
         let line_break = if is_kept && close.len() == 2 { "+" } else { "" };
         marked.extend([open, indentation, inner, line_break, close]);
     }
-    marked
+    Ok(marked)
 }
 
 /// The lines so far. A line break inside a tag, or one that a `{%-` removes, does not end a line.
@@ -64,11 +66,11 @@ impl Lines {
     /// Reads the piece at this index, and returns its line.
     fn read(&mut self, pieces: &[Piece<'_>], at: usize) -> usize {
         let piece = &pieces[at];
-        match piece.kind {
-            Kind::Comment => {}
-            Kind::Expression => self.all[self.current].has_text = true,
-            Kind::Statement => return self.read_statement(piece),
-            Kind::Text => {
+        match piece.open.get(..2) {
+            Some("{#") => {}
+            Some("{{") => self.all[self.current].has_text = true,
+            Some(_) => return self.read_statement(piece.inner.trim_start()),
+            None => {
                 let is_joined = pieces.get(at + 1).is_some_and(|next| next.open.ends_with('-'));
                 self.read_text(if is_joined { piece.inner.trim_end() } else { piece.inner });
             }
@@ -85,9 +87,9 @@ impl Lines {
         }
     }
 
-    fn read_statement(&mut self, piece: &Piece<'_>) -> usize {
+    fn read_statement(&mut self, code: &str) -> usize {
         let line = self.current;
-        match piece.keyword().unwrap_or_default() {
+        match code.split(|letter: char| !letter.is_ascii_alphabetic()).next().unwrap_or_default() {
             "if" | "for" => {
                 self.blocks.push(Block::Branches { lines: Vec::new(), follows_text: false });
                 self.add_branch();
@@ -97,7 +99,8 @@ impl Lines {
                 self.add_branch();
                 self.end_block();
             }
-            "set" if is_assignment(piece.inner) => {}
+            // An assignment has no body, unlike `set a | indent(width=1)`.
+            "set" if code.matches(['=', '|']).next() == Some("=") => {}
             "macro" | "set" => {
                 self.blocks.push(Block::Definition { outer_line: line });
                 self.begin_line();
@@ -134,9 +137,4 @@ impl Lines {
         self.current = self.all.len();
         self.all.push(Line::default());
     }
-}
-
-/// Tells `set a = 1` from `set a | indent(width=1)`, which has a body.
-fn is_assignment(code: &str) -> bool {
-    tokens(code).map(|(_, token)| token).find(|token| matches!(*token, "=" | "|")) == Some("=")
 }

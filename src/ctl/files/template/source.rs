@@ -1,12 +1,14 @@
-//! Splits the source of a template into text and tags, and the code of a tag into tokens.
-//!
-//! minijinja has no stable interface to its lexer. This one validates nothing: it only has to agree
-//! with minijinja on templates without syntax errors.
+//! Splits the source of a template into text and tags, with minijinja's lexer.
+
+use std::ops::Range;
+
+use minijinja::Error;
+use minijinja::machinery::{Token, tokenize};
+use minijinja::syntax::SyntaxConfig;
 
 /// A part of a template. All pieces together are the whole source.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Piece<'a> {
-    pub(super) kind: Kind,
     /// The opening delimiter, with its `-` or `+`. Empty for text.
     pub(super) open: &'a str,
     pub(super) inner: &'a str,
@@ -14,116 +16,49 @@ pub(super) struct Piece<'a> {
     pub(super) close: &'a str,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
-    /// `{# ... #}`
-    Comment,
-    /// `{{ ... }}`
-    Expression,
-    /// `{% ... %}`
-    Statement,
-    Text,
+/// Returns the tokens of a template, each with its position in bytes.
+pub(super) fn tokens(source: &str) -> Result<Vec<(Token<'_>, Range<usize>)>, Error> {
+    tokenize(source, false, SyntaxConfig::default())
+        .map(|it| it.map(|(token, at)| (token, at.start_offset as usize..at.end_offset as usize)))
+        .collect()
 }
 
-impl<'a> Piece<'a> {
-    /// Returns the code of a tag. Text and comments have none.
-    pub(super) fn code(&self) -> &'a str {
-        if matches!(self.kind, Kind::Expression | Kind::Statement) { self.inner } else { "" }
-    }
-
-    /// Returns the first word of a statement, such as `if`.
-    pub(super) fn keyword(&self) -> Option<&'a str> {
-        tokens(self.inner).next().filter(|_| self.kind == Kind::Statement).map(|(_, word)| word)
-    }
-}
-
-pub(super) fn pieces(source: &str) -> Vec<Piece<'_>> {
-    let mut pieces: Vec<Piece<'_>> = Vec::new();
-    let mut rest = source;
-    while !rest.is_empty() {
-        let is_raw = pieces.last().is_some_and(|last| last.keyword() == Some("raw"));
-        let mut starts = rest.match_indices('{').map(|(at, _)| at);
-        let start = starts.find(|at| match is_raw {
-            true => is_end_of_raw(&rest[*at..]),
-            false => rest[at + 1..].starts_with(['#', '%', '{']),
-        });
-        let (text, tag) = rest.split_at(start.unwrap_or(rest.len()));
-        if !text.is_empty() {
-            pieces.push(Piece { kind: Kind::Text, open: "", inner: text, close: "" });
+/// Splits a template that has no syntax error.
+pub(super) fn pieces(source: &str) -> Result<Vec<Piece<'_>>, Error> {
+    let mut tags: Vec<Range<usize>> = Vec::new();
+    let mut previous_end = 0;
+    let end = (Token::TemplateData(""), source.len()..source.len());
+    for (token, range) in tokens(source)?.into_iter().chain([end]) {
+        // The lexer skips only whitespace, comments and the tags around raw text.
+        while let Some(blanks) = source[previous_end..range.start].find('{') {
+            let start = previous_end + blanks;
+            let close = if source[start..].starts_with("{#") { "#}" } else { "%}" };
+            previous_end = start + 4 + source[start + 2..].find(close).expect("it was skipped");
+            tags.push(start..previous_end);
         }
-        if tag.is_empty() {
-            break;
-        }
-
-        let tag = first_tag(tag);
-        rest = &rest[text.len() + tag.open.len() + tag.inner.len() + tag.close.len()..];
-        pieces.push(tag);
-    }
-    pieces
-}
-
-fn is_end_of_raw(source: &str) -> bool {
-    let is_padding = |letter: char| letter.is_ascii_whitespace() || matches!(letter, '-' | '+');
-    let code = source.strip_prefix("{%").map(|code| code.trim_start_matches(is_padding));
-    let after = code.and_then(|code| code.strip_prefix("endraw"));
-    after.is_some_and(|after| after.trim_start_matches(is_padding).starts_with("%}"))
-}
-
-/// Returns the tag with which `source` begins. Without its end, the tag has all of `source`.
-fn first_tag(source: &str) -> Piece<'_> {
-    let (open, rest) = source.split_at(2 + usize::from(source[2..].starts_with(['-', '+'])));
-    let (kind, end) = match &open[..2] {
-        "{#" => (Kind::Comment, rest.find("#}")),
-        "{%" => (Kind::Statement, end_of_code(rest, "%}")),
-        _ => (Kind::Expression, end_of_code(rest, "}}")),
-    };
-    let Some(end) = end else { return Piece { kind, open, inner: rest, close: "" } };
-
-    let inner = rest[..end].strip_suffix(['-', '+']).unwrap_or(&rest[..end]);
-    Piece { kind, open, inner, close: &rest[inner.len()..end + 2] }
-}
-
-/// Finds the first `delimiter` outside of strings and brackets.
-fn end_of_code(code: &str, delimiter: &str) -> Option<usize> {
-    let mut depth = 0_usize;
-    for (at, token) in tokens(code) {
-        match token {
-            _ if depth == 0 && code[at..].starts_with(delimiter) => return Some(at),
-            "(" | "[" | "{" => depth += 1,
-            ")" | "]" | "}" => depth = depth.saturating_sub(1),
+        previous_end = range.end;
+        match (token, tags.last_mut()) {
+            (Token::BlockStart | Token::VariableStart, _) => tags.push(range),
+            (Token::BlockEnd | Token::VariableEnd, Some(tag)) => tag.end = range.end,
             _ => {}
         }
     }
-    None
-}
 
-/// Returns the strings, words, comparison operators and other single characters of `code`, each
-/// with its position in bytes.
-pub(super) fn tokens(code: &str) -> impl Iterator<Item = (usize, &str)> {
-    let mut rest = code;
-    std::iter::from_fn(move || {
-        rest = rest.trim_start();
-        let at = code.len() - rest.len();
-        let (token, after) = rest.split_at(token_length(rest));
-        rest = after;
-        (!token.is_empty()).then_some((at, token))
-    })
-}
-
-fn token_length(code: &str) -> usize {
-    let is_in_word = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
-    let mut letters = code.chars();
-    match letters.next() {
-        Some(quote @ ('"' | '\'')) => {
-            while let Some(letter) = letters.next().filter(|letter| *letter != quote) {
-                if letter == '\\' {
-                    letters.next();
-                }
-            }
-        }
-        Some('=' | '!' | '<' | '>') if letters.as_str().starts_with('=') => return 2,
-        Some('a'..='z' | 'A'..='Z' | '_') => letters = code.trim_start_matches(is_in_word).chars(),
-        _ => {}
+    let text = |inner| Piece { inner, ..Piece::default() };
+    let mut pieces = Vec::new();
+    let mut text_start = 0;
+    for range in tags {
+        pieces.extend([text(&source[text_start..range.start]), tag(&source[range.clone()])]);
+        text_start = range.end;
     }
-    code.len() - letters.as_str().len()
+    pieces.push(text(&source[text_start..]));
+    pieces.retain(|piece| !piece.open.is_empty() || !piece.inner.is_empty());
+    Ok(pieces)
+}
+
+fn tag(source: &str) -> Piece<'_> {
+    let (open, rest) = source.split_at(2 + usize::from(source[2..].starts_with(['-', '+'])));
+    let inner = &rest[..rest.len() - 2];
+    let inner = inner.strip_suffix(['-', '+']).unwrap_or(inner);
+    Piece { open, inner, close: &rest[inner.len()..] }
 }

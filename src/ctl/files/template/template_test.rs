@@ -35,6 +35,11 @@ fn a_switch_is_read_by_its_meaning() {
         check(&[(value, "v | bool", Ok("True"))]);
     }
     check(&[
+        ("false", "1 if v", Err("write `| bool`")),
+        ("0\n", "not v", Err("write `| bool`")),
+        ("off", "v and 1", Err("write `| bool`")),
+        ("no", "1 if v or false", Err("write `| bool`")),
+        ("no", "[{'on': v}] | selectattr('on') | list", Err("write `| bool`")),
         ("flase", "v | bool", Err("`bool` needs true, false")),
         ("[0, 2, null]", "v | fromjson | map('bool') | list", Ok("[False, True, False]")),
         ("", "nothing | bool", Err("undefined")),
@@ -67,6 +72,15 @@ fn text_is_not_compared_with_a_number() {
         "8 not in ['auto', v]",
         "[v] == [8]",
         "v > '100'",
+        "v < '9'",
+        "v * 2",
+        "2 * '-0.5'",
+        "v + '100\n'",
+        "[v] < ['9']",
+        "[v, '100'] | sort",
+        "[[v, '9']] | map('min') | list",
+        "[{'a': v}, {'a': '100'}] | sort(attribute='a')",
+        "['b'] > [1]",
         "[v, '1', '100'] | max",
         "{'a': v, 'b': 100} | dictsort(by='value')",
         "[1, v < 9][0]",
@@ -108,9 +122,12 @@ fn other_comparisons_keep_their_meaning() {
         ("8", "not v == '8' or 'x' if 1 < 2 and 2 not in [1] else 'y'", Ok("x")),
         ("auto", "v == 8 or v in [8] or v == none or v == true", Ok("False")),
         ("8", "v in [8, '8']", Ok("True")),
-        ("8", "[v, '100'] | sort", Ok("['100', '8']")),
+        ("8", "[v, '100', 'a'] | sort", Ok("['100', '8', 'a']")),
+        ("8", "{v: 1, '100': 2} | dictsort", Ok("[('100', 2), ('8', 1)]")),
+        ("8", "v + '.' + v + '.' + v ~ v ~ '-' * 2", Ok("8.8.88--")),
+        ("0", "(v or 'x') ~ (v != '' and exists('v') and v is defined)", Ok("0True")),
         ("8", "{'b': 1, 'a': v} | dictsort", Ok("[('a', '8'), ('b', 1)]")),
-        ("8", "true is true and 1 is not true and v < '9'", Ok("True")),
+        ("8", "true is true and 1 is not true and v < 'a'", Ok("True")),
         ("a < b", "v == 'a < b' and '<' in v", Ok("True")),
         ("a", "v is in ['a'] and v is not in(['b']) and v is not none == true", Ok("True")),
         (r#"{"in": 1, "or": 2}"#, "(v | fromjson).in < (v | fromjson).or", Ok("True")),
@@ -133,7 +150,10 @@ fn filters_leave_nothing_out() {
         ("a", "[v, 'b' if false] | join", Ok("a")),
         ("a\nb\n", "v | indent(2, first=true)", Ok("  a\n  b\n")),
         ("a\nb", "v | indent", Ok("a\n    b")),
-        ("a\nb", "v | indent(width=1000000000000)", Err("more than")),
+        ("ü?>", "v | b64encode", Ok("w7w/Pg==")),
+        ("w7w/\nPg==\n", "v | b64decode", Ok("ü?>")),
+        ("/w==", "v | b64decode", Err("no UTF-8")),
+        ("a!", "v | b64decode", Err("not valid base64")),
     ]);
 }
 
@@ -199,6 +219,32 @@ server {{ name }}:{{ port }}{% if port > 80 %} backup{% endif %}
 
     let endless = with_value("{% macro m() %}{{ m() }}{% endmacro %}{{ m() }}", "");
     assert!(endless.unwrap_err().contains("recursion limit"));
-    let cycle = "{% macro m(a) %}{% set a.x = a %}{{ a }}{% endmacro %}{{ m(namespace()) }}";
-    assert!(with_value(cycle, "").unwrap_err().contains("contain itself"));
+}
+
+#[test]
+fn a_check_finds_errors_in_branches_that_are_not_taken() {
+    let inputs = Arc::new(Inputs::given(&["v"], &["up/"], &[]));
+    let errors = |code| {
+        let start = "{% set up = 'up/' %}{% set v = key('v') %}{% macro m() %}{% endmacro %}";
+        super::check(&format!("{start}{{% if false %}}\n{{{{ {code} }}}}{{% endif %}}"), &inputs)
+    };
+    for (code, part) in [
+        ("v | lowr", "no filter `lowr`"),
+        ("[v] | map('lowr')", "no filter `lowr`"),
+        ("v is blank", "no test `blank`"),
+        ("[v] | selectattr('a', 'blank')", "no test `blank`"),
+        ("getv('v')", "no function `getv`"),
+        ("key('w', v | lower)", "neither in `keys`"),
+        ("exists('x' ~ up)", "neither in `keys`"),
+        ("keys('u')", "not under `prefixes`"),
+        ("100 <= key(up ~ m(), '1')", "`| int`"),
+        ("v == 1 or true", "`| int`"),
+        ("v is gt(v | int)", "`| int`"),
+        ("v in [1, 2]", "`| int`"),
+    ] {
+        let found = errors(code);
+        let is_expected = |it: &String| it.starts_with("line 2: ") && it.contains(part);
+        assert!(matches!(&found[..], [it] if is_expected(it)), "{code}: {found:?}");
+    }
+    assert_eq!(errors("key(up ~ 'a') | int > 1 and key(v) == '1' and keys(up) | first"), [""; 0]);
 }
