@@ -3,10 +3,11 @@
 // `node:http` needs three times the CPU time for a request, and proxies and test tools patch it.
 
 import {connect, type Socket} from 'node:net';
+import {performance} from 'node:perf_hooks';
 import {StringDecoder} from 'node:string_decoder';
 import {setImmediate} from 'node:timers';
 import {Broken, Connect, TimedOut, Unexpected} from './errors.js';
-import {after, now, onAbort} from './wait.js';
+import {after, onAbort} from './wait.js';
 
 const IDLE_CONNECTIONS_MAX = 8;
 // The daemon closes idle connections after 300 s. A write at that moment has an unknown outcome.
@@ -128,7 +129,7 @@ class Connection {
   }
 
   get isUsable(): boolean {
-    return this.#socket.writable && now() - this.usedAt < IDLE_FOR_MAX;
+    return this.#socket.writable && performance.now() - this.usedAt < IDLE_FOR_MAX;
   }
 
   close(): void {
@@ -205,7 +206,7 @@ export class Pool {
       throw error;
     }
 
-    connection.usedAt = now();
+    connection.usedAt = performance.now();
     if (response.isReusable && this.#idle.length < IDLE_CONNECTIONS_MAX)
       this.#idle.push(connection);
     else connection.close();

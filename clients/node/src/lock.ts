@@ -127,7 +127,8 @@ class Entry {
       if (!this.#lease || this.#hasLeaseEnded) return;
       await daemon.retrying({method: 'DELETE', path: `/v1/leases/${this.#lease}`}, timing.ttl);
     } catch (error) {
-      this.wasRevoked = hasCode(error, 'lease_not_found');
+      // A lease that has expired since the end of the function is no loss.
+      this.wasRevoked = hasCode(error, 'lease_not_found') && now() < this.#validUntil;
     } finally {
       this.#stream.abort(null);
     }
@@ -143,7 +144,7 @@ class Entry {
       const sent = now();
       try {
         await daemon.stream(this.#request(), silenceMax, message => {
-          pause = pauses();
+          if (message.state !== 'lost') pause = pauses();
           this.#take(message, sent);
         });
       } catch (error) {

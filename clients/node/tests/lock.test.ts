@@ -200,7 +200,7 @@ test('a blocked event loop hides no loss', async () => {
 test('only a daemon that was never reached ends an unlimited wait', async t => {
   const link = await proxy(t);
   await assert.rejects(new Client({socket: `${link.socket}.missing`}).lock('x', never), Connect);
-  await assert.rejects(client.lock('x', {slots: 0}, never), {code: 'invalid'});
+  await assert.rejects(client.lock('x', {slots: 0}, never), {code: 'invalid_request'});
   link.mode = 'hang';
   const hasty = new Client({socket: link.socket, timeout: 1});
   await assert.rejects(hasty.lock('x', {wait: 0}, never), TimedOut);

@@ -9,6 +9,8 @@ pub mod leaks;
 pub mod load_balancer;
 pub mod memory;
 pub mod monitoring;
+pub mod node;
+mod packages;
 pub mod python;
 mod report_owners;
 pub mod rights;
