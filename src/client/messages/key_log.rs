@@ -1,5 +1,7 @@
 //! The JSON of the log of a key: who changed it, when, and to what.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -65,6 +67,30 @@ pub struct JumpsAnswer {
     /// The rises in the same time, the oldest first. Only the last 1,000 are sure to be kept.
     #[serde(default)]
     pub rises: Vec<Rise>,
+}
+
+impl JumpsAnswer {
+    /// Returns the revisions from `first` to `last` whose writes are all part of the history at
+    /// `last`, the oldest first.
+    #[doc(hidden)]
+    pub fn revisions_leading_to(&self, mut first: u64, last: u64) -> Vec<RangeInclusive<u64>> {
+        let jumps = self.jumps.iter().map(|jump| (jump.to, jump.from, jump.lost_writes));
+        let rises = self.rises.iter().map(|rise| (rise.to, rise.from, false));
+        let mut gaps = Vec::from_iter(jumps.chain(rises).filter(|(to, ..)| *to <= last));
+        gaps.sort_unstable();
+
+        let mut ranges = Vec::new();
+        for (to, from, has_lost_writes) in gaps {
+            ranges.push(first..=from);
+            if has_lost_writes {
+                // The lost writes may have had the same revisions.
+                ranges.clear();
+            }
+            first = to;
+        }
+        ranges.push(first..=last);
+        ranges
+    }
 }
 
 /// A rise of the revisions after a restart of the voters, which has kept the epoch.

@@ -35,16 +35,14 @@ impl Current {
     pub(super) fn descends_from(&self, backup: &BackupHeader) -> bool {
         let JumpsAnswer { jumps, rises, .. } = &self.gaps;
         let (epoch, revision) = (backup.epoch.get(), backup.revision.get());
-        let is_lost_in_jump = jumps.iter().any(|jump| {
-            (jump.epoch == epoch && jump.from < revision)
-                || (jump.lost_writes && revision < jump.to)
-        });
-        let is_lost_in_rise = rises.iter().any(|rise| rise.from < revision && revision < rise.to);
+        let passed = self.gaps.revisions_leading_to(0, self.revision);
+        // An epoch that has gone on elsewhere can have reached the revisions of a later one.
+        let outlasts_its_epoch = jumps.iter().any(|it| it.epoch == epoch && it.from < revision);
         let is_forgotten = rises.len() >= RISES_KEPT && revision < rises[0].from;
 
         self.epochs().any(|known| known == epoch)
-            && revision <= self.revision
-            && !(is_lost_in_jump || is_lost_in_rise || is_forgotten)
+            && passed.iter().any(|range| range.contains(&revision))
+            && !(outlasts_its_epoch || is_forgotten)
     }
 }
 

@@ -5,22 +5,15 @@ use quorumd_base::Revision;
 use quorumd_engine::state::StateMachine;
 use quorumd_engine::wire::{BackupHeader, BackupRevisions};
 
+use crate::api::context::views::jumps_view;
+
 /// Returns the history of a backup at `revision`, which the store may have left behind by now.
 pub(super) fn up_to(machine: &StateMachine, revision: Revision) -> Vec<BackupRevisions> {
-    let mut gaps = Vec::from_iter(machine.jumps().chain(machine.rises()));
-    gaps.retain(|gap| gap.to <= revision);
-    gaps.sort_by_key(|gap| gap.to);
-
-    let mut history = Vec::new();
-    let mut first = machine.origin_revision().min(revision);
-    for gap in gaps {
-        history.push(BackupRevisions { first, last: gap.from });
-        if gap.has_lost_writes {
-            // The lost writes may have had the same revisions.
-            history.clear();
-        }
-        first = gap.to;
-    }
-    history.push(BackupRevisions { first, last: revision });
+    let first = machine.origin_revision().min(revision);
+    let ranges = jumps_view(machine).revisions_leading_to(first.get(), revision.get());
+    let bounds = ranges.into_iter().map(|range| range.into_inner());
+    let revisions =
+        |(first, last)| BackupRevisions { first: Revision(first), last: Revision(last) };
+    let mut history = Vec::from_iter(bounds.map(revisions));
     history.split_off(history.len().saturating_sub(BackupHeader::HISTORY_MAX))
 }

@@ -3,19 +3,40 @@
 use bytes::Bytes;
 use quorumd_base::{LeaseId, NodeId, Revision, limits};
 use quorumd_client::messages::{
-    EndReason as EndReasonView, HexId, Incarnation, MemberRole, MemberView, Mode as ModeView,
-    PastHolder, Place, Record as RecordView, Revoker, RoleAfterChange, Timed,
+    EndReason as EndReasonView, HexId, Incarnation, Jump, JumpsAnswer, MemberRole, MemberView,
+    Mode as ModeView, PastHolder, Place, Record as RecordView, Revoker, Rise, RoleAfterChange,
+    Timed,
 };
 use quorumd_engine::replica::{MemberStatus, View};
 use quorumd_engine::state::{
     EndReason, Hold, HoldEnd, Lease, LeaseKind, Mode, QueueEntry, QueueKind, QueueName, Record,
-    queue_key,
+    StateMachine, queue_key,
 };
 
 use super::marks::mark_of;
 use crate::node::NodeStatus;
 use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::{ApiError, NamedHolders};
+
+/// Returns the gaps of the history as the API shows them.
+pub fn jumps_view(machine: &StateMachine) -> JumpsAnswer {
+    let mut response = JumpsAnswer::default();
+    response.epoch = machine.epoch().get();
+    for gap in machine.jumps() {
+        let mut jump = Jump::default();
+        jump.epoch = gap.epoch.get();
+        jump.from = gap.from.get();
+        jump.to = gap.to.get();
+        jump.lost_writes = gap.has_lost_writes;
+        response.jumps.push(jump);
+    }
+    for gap in machine.rises() {
+        let mut rise = Rise::default();
+        (rise.from, rise.to) = (gap.from.get(), gap.to.get());
+        response.rises.push(rise);
+    }
+    response
+}
 
 /// Returns a record as the API shows it.
 pub fn record_view(record: &Record) -> RecordView {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use http::StatusCode;
 use quorumd_base::{Revision, Span, limits, log};
 use quorumd_client::messages::{
-    ChangedKey as ChangedView, DiffAnswer, ForgetAnswer, HexId, Jump, JumpsAnswer,
-    KeyChange as ChangeView, KeyChangeKind, LogAnswer, PrefixChange, PrefixLogAnswer, Rise,
+    ChangedKey as ChangedView, DiffAnswer, ForgetAnswer, HexId, KeyChange as ChangeView,
+    KeyChangeKind, LogAnswer, PrefixChange, PrefixLogAnswer,
 };
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{
@@ -18,6 +18,7 @@ use super::kv::check_prefix;
 use crate::api::context::Context;
 use crate::api::context::page::limit;
 use crate::api::context::scans::Extent;
+use crate::api::context::views::jumps_view;
 use crate::api::rights::permit::{read_key, read_prefix};
 use crate::node::{Consistency, Node, NodeStatus};
 use crate::sidecar::http::params::Params;
@@ -154,24 +155,7 @@ pub(crate) async fn jumps(context: &Context, request: ApiRequest) -> ApiResult {
     let timeout = request.params(&[])?.timeout()?;
     context.node.barrier(Consistency::Linearizable, timeout).await?;
 
-    Ok(context.render(|view, _| {
-        let mut response = JumpsAnswer::default();
-        response.epoch = view.machine.epoch().get();
-        for gap in view.machine.jumps() {
-            let mut jump = Jump::default();
-            jump.epoch = gap.epoch.get();
-            jump.from = gap.from.get();
-            jump.to = gap.to.get();
-            jump.lost_writes = gap.has_lost_writes;
-            response.jumps.push(jump);
-        }
-        for gap in view.machine.rises() {
-            let mut rise = Rise::default();
-            (rise.from, rise.to) = (gap.from.get(), gap.to.get());
-            response.rises.push(rise);
-        }
-        response
-    }))
+    Ok(context.render(|view, _| jumps_view(&view.machine)))
 }
 
 fn readable_prefix(
