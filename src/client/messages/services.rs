@@ -15,6 +15,9 @@ pub struct ServicesAnswer {
     pub services: Vec<ServiceView>,
     /// The hosts that are drained.
     pub drained: Vec<String>,
+    /// The names that are paused, but belong to no entry, as after a rebuild from a backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paused: Vec<String>,
     /// True if this node has no leader or has not caught up, so that the list may be out of date.
     pub stale: bool,
 }

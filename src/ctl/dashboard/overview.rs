@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::events::{EventRow, Events, Topic};
 use super::queues::{LastListing, Listing, Moment, QueueRow};
 use crate::commands::node::{is_outdated, no_majority, responds};
-use crate::commands::services::list::{OUT_OF_DATE, ServiceRow, drained_line};
+use crate::commands::services::list::{OUT_OF_DATE, ServiceRow, exclusion_lines};
 
 /// Further problems would push the lists off the screen.
 const PROBLEMS_MAX: usize = 5;
@@ -128,7 +128,7 @@ impl Observations {
             overview.services = all.services.iter().map(ServiceRow::of).collect();
             // Problems come first, because a screen has room for only a few rows.
             overview.services.sort_by_key(|row| !row.has_problem);
-            overview.notes.extend(drained_line(all));
+            overview.notes.extend(exclusion_lines(all));
         }
 
         let locks = locks.map(Listing::of_locks).unwrap_or_default();

@@ -222,13 +222,21 @@ async fn remove_departed(
 pub(crate) fn services_table(all: &ServicesAnswer) -> Option<String> {
     let mut rows = vec![ServiceRow::HEAD.map(str::to_owned).to_vec()];
     rows.extend(all.services.iter().map(|view| ServiceRow::of(view).cells()));
-    let parts = (rows.len() > 1).then(|| table(&rows)).into_iter().chain(drained_line(all));
-    parts.reduce(|table, drained| format!("{table}\n{drained}"))
+    let parts = (rows.len() > 1).then(|| table(&rows)).into_iter().chain(exclusion_lines(all));
+    parts.reduce(|page, line| format!("{page}\n{line}"))
 }
 
-pub(crate) fn drained_line(all: &ServicesAnswer) -> Option<String> {
-    let hosts = text(&all.drained.join(", "));
-    (!hosts.is_empty()).then(|| format!("drained, until `quorumctl undrain`: {hosts}"))
+/// Returns a line for the pauses that no row shows, and one for the drained hosts.
+pub(crate) fn exclusion_lines(all: &ServicesAnswer) -> impl Iterator<Item = String> {
+    let line = |state, command, names: &[String]| {
+        let names = text(&names.join(", "));
+        (!names.is_empty()).then(|| format!("{state}, until `quorumctl {command}`: {names}"))
+    };
+    line("paused", "resume", &all.paused).into_iter().chain(line(
+        "drained",
+        "undrain",
+        &all.drained,
+    ))
 }
 
 fn details(view: &ServiceView) -> String {

@@ -330,6 +330,15 @@ pub(super) fn pause(machine: &StateMachine, name: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&note).into_owned())
 }
 
+/// Returns the paused names that no entry has. A job reports only when it runs, and a backup has no
+/// reports, so nothing else would show why that job does not run.
+pub(super) fn unlisted_pauses(node: &Node, entries: &[Entry]) -> Vec<String> {
+    let listed = BTreeSet::from_iter(entries.iter().flat_map(|entry| entry.id.pause_names()));
+    let pauses = records(&node.view().machine, PAUSE_PREFIX.into());
+    let name = |it: &Record| String::from_utf8_lossy(&it.key[PAUSE_PREFIX.len()..]).into_owned();
+    pauses.iter().map(name).filter(|name| !listed.contains(name)).collect()
+}
+
 pub(super) fn moves_to(machine: &StateMachine, id: &ServiceId) -> Option<String> {
     let moving: Move = json(machine, &format!("{MOVE_PREFIX}{}", id.queue_name()?))?;
     (moving.kind == id.kind).then_some(moving.to)

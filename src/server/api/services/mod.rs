@@ -75,11 +75,14 @@ pub(super) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
     let mut entries = agents::with_records(&context.node, entries);
     agents::add_elections(&context.node, &mut entries);
     hosts.is_outdated &= params.consistency()?.local;
+    let shows_pauses = reads_all && rule.is_none();
+    let paused = shows_pauses.then(|| facts::unlisted_pauses(&context.node, &entries));
     entries.retain(|entry| reads_all || entry.id.kind == ServiceKind::Service);
     entries.retain(|entry| rule.as_ref().is_none_or(|rule| agents::is_of_rule(entry, rule)));
     let response = ServicesAnswer {
         services: entries.into_iter().map(|entry| verdict::judge(entry, &hosts)).collect(),
         drained: hosts.drained.hosts.into_keys().collect(),
+        paused: paused.unwrap_or_default(),
         stale: !context.node.status().replica.ready,
     };
     Ok(json(StatusCode::OK, &response, StoreVersion::of(&context.node.view())))

@@ -162,6 +162,8 @@ fn a_rebuilt_cluster_obeys_the_pauses_and_drains_of_its_backup_and_a_running_one
     let said = ctl(node, &restore);
     assert!(said.ends_with("\npaused: both\npaused: early\npaused: web\ndrained: q1\n"), "{said}");
     assert!(node.get("/v1/kv/_paused/both").text().ends_with(": new"));
+    let listed = ctl(node, "services");
+    assert!(listed.contains("paused, until `quorumctl resume`: both, early, web\n"), "{listed}");
     ctl(node, "undrain q1");
     ask(&node.socket, "POST /v1/lead/web?for=1s&id=a", &[], b"").expect(409);
 
