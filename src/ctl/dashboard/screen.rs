@@ -4,15 +4,17 @@ use std::fmt::Write as _;
 use std::io::{self, Read as _, Write as _};
 use std::{panic, thread};
 
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use rustix::termios::{
+    LocalModes, OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcgetwinsize, tcsetattr,
+};
 use tokio::sync::mpsc;
 
 /// Uses the alternate screen, which leaves the text of the shell alone, and hides the cursor
 /// (xterm's control sequences).
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
-/// The byte that Ctrl-C sends while the terminal does not turn it into a signal.
-const CTRL_C: u8 = 0x03;
+/// The value that turns a special character of a terminal off (`_POSIX_VDISABLE`).
+const DISABLED: u8 = 0;
 /// Maximum number of keys that have been read but not handled. The terminal buffers further ones.
 const KEYS_MAX: usize = 16;
 
@@ -59,8 +61,11 @@ impl Screen {
     pub fn open() -> io::Result<Self> {
         let before = tcgetattr(io::stdin())?;
         let mut raw = before.clone();
-        // Ctrl-C and Ctrl-Z arrive as keys. Otherwise Ctrl-Z would leave the terminal like this.
-        raw.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
+        raw.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
+        // Ctrl-C stays a signal, which also reaches the calling script. Ctrl-Z and Ctrl-\ would
+        // return to the shell before the terminal is restored.
+        raw.special_codes[SpecialCodeIndex::VSUSP] = DISABLED;
+        raw.special_codes[SpecialCodeIndex::VQUIT] = DISABLED;
         let (sender, keys) = mpsc::channel(KEYS_MAX);
         let screen = Self { before: before.clone(), keys };
         // Release builds abort on a panic, without dropping anything.
@@ -102,7 +107,7 @@ impl Drop for Screen {
 fn read_keys(sender: &mpsc::Sender<Key>) {
     for byte in io::stdin().lock().bytes().map_while(Result::ok) {
         let key = match byte {
-            b'q' | b'Q' | CTRL_C => Key::Quit,
+            b'q' | b'Q' => Key::Quit,
             b'v' | b'V' => Key::ToggleValues,
             _ => continue,
         };

@@ -152,6 +152,25 @@ fn top_restores_the_terminal() {
     assert_eq!(before, after, "the settings of the terminal");
 }
 
+#[test]
+fn ctrl_c_in_top_ends_the_calling_script() {
+    if !has(&["script", "bash"]) {
+        return;
+    }
+    let cluster = one_node();
+    let mut command = Command::new("env");
+    command.args(["--default-signal=INT", "script", "-qec"]);
+    command.args(["exec bash -c '\"$QUORUMCTL\" top; exit 9'", "/dev/null"]);
+    command.env("QUORUMCTL", program("quorumctl")).env("QUORUMD_SOCKET", cluster.socket(0));
+    let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
+    let mut output = BufReader::new(process.0.stdout.take().unwrap());
+    until_line(&mut output, "cluster blue, seen by n1");
+    // Ctrl-Z does nothing.
+    process.0.stdin.as_mut().unwrap().write_all(b"\x1a\x03").unwrap();
+    assert_eq!(process.until_ended().code(), Some(130));
+    until_line(&mut output, "\x1b[?1049l");
+}
+
 /// `quorumctl top` on a terminal with 80 columns and 24 rows.
 struct Top {
     output: BufReader<ChildStdout>,
