@@ -206,9 +206,9 @@ fn each_kind_of_failure_has_its_exit_status() {
         ("put k v", 409, "lock_held", "no", CONDITION_FAILED),
         ("put k v", 503, "no_leader", "no", UNAVAILABLE),
         ("get k", 504, "timeout", "maybe", UNAVAILABLE),
-        ("put k v --lease 0", 504, "outcome_unknown", "maybe", OUTCOME_UNKNOWN),
+        ("put k v", 504, "outcome_unknown", "maybe", OUTCOME_UNKNOWN),
         // The read of the key's lease fails, so the write is not sent.
-        ("put k v", 504, "timeout", "maybe", UNAVAILABLE),
+        ("put k v --if-revision 3", 504, "timeout", "maybe", UNAVAILABLE),
         ("put k v", 403, "forbidden", "no", FAILED),
         ("put k v", 400, "invalid_request", "no", FAILED),
     ] {

@@ -1,5 +1,7 @@
 //! The commands for the past of a key: `log`, `undo` and `forget`.
 
+pub(super) mod pages;
+
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -18,6 +20,7 @@ use quorumd_support::terminal::{escaped, print_note};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use super::kv::slips::prefix_to_forget;
 use super::transfer::undo::{Parts, UndoPrefix, no_changes};
 use crate::hints::glob_advice;
 use crate::output::{Output, bytes_of, table};
@@ -291,18 +294,26 @@ pub(crate) struct Forget {
     /// Confirm that an empty prefix means every key
     #[arg(long, conflicts_with = "key")]
     all: bool,
+    /// Confirm a prefix that matches a folder and other keys, as "app" matches app/limit and apple
+    #[arg(long, conflicts_with = "key")]
+    with_neighbours: bool,
     #[command(flatten)]
     write_args: WriteArgs,
 }
 
 impl Forget {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
+        let mut write = self.write_args.options();
         let keys = match (self.key, self.prefix.unwrap_or_default()) {
             (Some(key), _) => Target::Key(bytes_of(&key)),
             (None, prefix) if prefix.is_empty() && !self.all => {
                 return Err(Failure::new(USAGE, EMPTY_PREFIX));
             }
-            (None, prefix) => Target::Prefix(bytes_of(&prefix)),
+            (None, prefix) if self.with_neighbours => Target::Prefix(bytes_of(&prefix)),
+            (None, prefix) => {
+                let prefix = prefix_to_forget(&session.client, bytes_of(&prefix), &mut write);
+                Target::Prefix(prefix.await?)
+            }
         };
 
         if let Target::Key(key) = &keys
@@ -313,7 +324,7 @@ impl Forget {
             return Err(nothing_to_forget(format!("nothing of \"{}\"", escaped(key)), key));
         }
 
-        let response = session.client.forget(&keys, &self.write_args.options()).await?;
+        let response = session.client.forget(&keys, &write).await?;
         confirm_forgotten(&session.client).await?;
         if let Target::Prefix(prefix) = &keys
             && !prefix.is_empty()

@@ -1,6 +1,6 @@
 //! The commands for keys: `put`, `get`, `delete`, `list`, `txn` and `compact`.
 
-mod slips;
+pub(super) mod slips;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -17,7 +17,7 @@ use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, US
 use quorumd_support::os::{decode_text, read_at_most};
 use quorumd_support::terminal::{escaped, print_note};
 
-use self::slips::{refuse_leased_key, refuse_neighbours};
+use self::slips::{delete_unless_mixed, put_unless_leased};
 use crate::hints::hint_at_glob;
 use crate::output::{Output, bytes_of, print_raw, record_page};
 use crate::session::{Session, WriteArgs};
@@ -158,14 +158,14 @@ impl Put {
             (None, true) => PutCondition::Absent,
             (None, false) => PutCondition::Always,
         };
-        let key = bytes_of(&self.key);
-        let mut write = self.write_args.options();
-        if self.lease.is_none() && !self.if_absent {
-            refuse_leased_key(&session.client, &key, &mut write).await?;
-        }
+        let (client, key) = (self.fence.client(session), bytes_of(&self.key));
         let lease = self.lease.filter(|lease| *lease != HexId(0));
-        let options = PutOptions { condition, lease, write };
-        let response = self.fence.client(session).put_with(key, value, &options).await?;
+        let options = PutOptions { condition, lease, write: self.write_args.options() };
+        let response = if self.lease.is_none() && !self.if_absent {
+            put_unless_leased(&client, key, value, options).await?
+        } else {
+            client.put_with(key, value, &options).await?
+        };
         session.output.print(&response, format!("revision {}", response.revision))?;
         Ok(SUCCESS)
     }
@@ -249,7 +249,7 @@ pub(crate) struct Delete {
 
 impl Delete {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
-        let mut write = self.write_args.options();
+        let write = self.write_args.options();
         let name = self.key.as_deref().or(self.prefix.as_deref()).map(bytes_of).unwrap_or_default();
         let is_folder = self.key.is_some() && name.ends_with(b"/");
 
@@ -263,12 +263,10 @@ impl Delete {
                 return Err(Failure::new(USAGE, message));
             }
             (None, Some(prefix)) if prefix.is_empty() => session.client.delete_all(&write).await?,
-            (None, _) => {
-                if !self.with_neighbours {
-                    refuse_neighbours(&session.client, &name, &mut write).await?;
-                }
+            (None, _) if self.with_neighbours => {
                 session.client.delete_prefix(&name, &write).await?
             }
+            (None, _) => delete_unless_mixed(&session.client, &name, write).await?,
         };
 
         let text = format!("deleted {}, revision {}", response.deleted, response.revision);

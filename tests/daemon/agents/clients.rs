@@ -374,3 +374,34 @@ fn a_watch_does_not_begin_with_a_snapshot_that_may_be_old() {
     let watch = direct.send("GET /v1/watch?key=k&initial=true&timeout=100ms", &[], "").unwrap();
     assert!(watch.status().is_server_error(), "{}", watch.status());
 }
+
+#[test]
+fn a_caller_with_narrow_rights_undoes_no_part_of_a_deletion_that_it_cannot_see() {
+    let (members, agent) = one_member(SHOP);
+    let member = members.cluster.socket(0);
+    for (folder, count) in [("all", 999), ("shop", 2)] {
+        let put = |key| json!({"put": {"key": format!("{folder}/{key}"), "value": ""}});
+        let txn = json!({"then": Value::from_iter((0..count).map(put))});
+        post(member, "/v1/txn", &txn.to_string()).expect(200);
+    }
+    expect_ctl(member, 0, "delete --prefix= --all");
+    assert!(expect_ctl(&agent.socket, 4, "undo --prefix shop/").contains("--to"));
+
+    // The caller's own commands cannot be that wide, and parts are in the order of their keys.
+    for (socket, keys) in [(&*agent.socket, ["a", "b"]), (member, ["d", "c"])] {
+        keys.iter().for_each(|key| drop(expect_ctl(socket, 0, &format!("put shop/{key} 1"))));
+        let report = expect_ctl(&agent.socket, 0, "undo --prefix shop/");
+        assert!(report.starts_with(&format!("delete shop/{}\n", keys[1])), "{report}");
+    }
+    assert!(!members.cluster.nodes[0].log().contains("refused a request"));
+}
+
+#[test]
+fn a_caller_who_may_only_write_puts_a_key_without_a_warning() {
+    let (members, agent) = one_member("write: 'shop/*'");
+    expect_ctl(&agent.socket, 0, "put shop/a 1");
+    assert_eq!(get(members.cluster.socket(0), "/v1/kv/shop/a").text(), "1");
+    assert!(!members.cluster.nodes[0].log().contains("refused a request"));
+    expect_ctl(&agent.socket, 1, "put other 1");
+    members.cluster.nodes[0].until_logged("refused a request");
+}

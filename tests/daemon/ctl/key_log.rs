@@ -77,6 +77,27 @@ fn changes_outlive_compaction_and_restarts_until_they_are_forgotten() {
 }
 
 #[test]
+fn forget_covers_the_neighbours_of_a_folder_only_on_purpose() {
+    let options = crate::support::harness::Options { size: Some(1), ..Default::default() };
+    let cluster = Cluster::with(&options);
+    let socket = cluster.socket(0);
+    let leak = |key| {
+        expect_success(socket, &["put", key, "secret"]);
+        expect_success(socket, &["delete", key]);
+    };
+    leak("app/a");
+    expect_success(socket, &["forget", "--prefix", "app"]);
+    expect_failure(socket, &["log", "app/a"], 3);
+
+    leak("apple/a");
+    leak("app/a");
+    assert!(expect_failure(socket, &["forget", "--prefix", "app"], 2).contains("--prefix app/"));
+    expect_success(socket, &["log", "apple/a"]);
+    expect_success(socket, &["forget", "--prefix", "app", "--with-neighbours"]);
+    expect_failure(socket, &["log", "apple/a"], 3);
+}
+
+#[test]
 fn forget_names_a_member_that_is_down() {
     let mut cluster = Cluster::start();
     let [up, down] = cluster.others(cluster.leader());

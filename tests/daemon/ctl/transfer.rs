@@ -1,6 +1,7 @@
 //! Tests `quorumctl export` and `import`.
 
 mod pipeline;
+mod races;
 mod unfinished;
 
 use std::fs;

@@ -3,21 +3,20 @@
 //! Each request is first rehearsed under a condition that cannot hold. The daemon checks its own
 //! limits and the caller's rights before the condition, so it refuses before anything is written.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorumd_base::limits::LARGE_TXN_OPERATIONS_MAX;
-use quorumd_client::{
-    Applied, Client, Code, Error, PutCondition, PutOptions, Target, TxnOperation, TxnRequest,
-    WriteOptions,
-};
+use quorumd_client::{Applied, Client, Code, Error, PutCondition, PutOptions, WriteOptions};
 use quorumd_supervisor::exit::{CONDITION_FAILED, FAILED, Failure, UNAVAILABLE, USAGE};
 use quorumd_supervisor::retry::unless_signalled;
 use quorumd_supervisor::signals::Signals;
 use quorumd_support::terminal::print_note;
 
+use super::capacity::{Capacity, is_too_large};
 use super::keys::shown;
-use super::plan::{Change, Plan, batches, check_quota, has_revision, transaction};
+use super::plan::{Change, Plan, check_quota, has_revision, transaction};
 
 /// A revision that no key has. No real one is longer, so a request fits if its rehearsal did.
 const NEVER: u64 = i64::MAX.unsigned_abs();
@@ -34,67 +33,44 @@ pub(crate) enum Parts {
 impl Parts {
     /// Explains why these batches are refused, if they are. New keys replace nothing that readers
     /// rely on, and a daemon with a lower limit does not promise one revision.
-    fn refusal(self, batches: &[&[Change]], operations_max: usize) -> Option<String> {
+    async fn refusal(
+        self,
+        capacity: &mut Capacity<'_>,
+        batches: &[&[Change]],
+    ) -> Result<Option<String>, Failure> {
         let changes = || batches.iter().copied().flatten();
+        let most = LARGE_TXN_OPERATIONS_MAX;
         let is_refused = self == Self::Refused
             && batches.len() > 1
-            && operations_max == LARGE_TXN_OPERATIONS_MAX
-            && changes().any(|change| change.old.is_some());
-        is_refused.then(|| {
+            && changes().any(|change| change.old.is_some())
+            && capacity.operations(most).await.map_err(Failure::of_read)? == most;
+        Ok(is_refused.then(|| {
             format!(
-                "the {} changes do not fit one revision, which takes {operations_max} changes \
-                 within the size of one request: add --allow-parts if readers may see them half \
-                 applied",
+                "the {} changes do not fit one revision, which takes {most} changes within the \
+                 size of one request: add --allow-parts if readers may see them half applied",
                 changes().count()
             )
-        })
+        }))
     }
 
     /// Tells a dry run if the real one would be refused.
     pub(super) async fn warn(
         self,
-        client: &Client,
-        prefix: &[u8],
+        capacity: &mut Capacity<'_>,
         plan: &Plan,
     ) -> Result<(), Failure> {
-        let batches = batches(&plan.changes, LARGE_TXN_OPERATIONS_MAX);
-        if batches.len() > 1
-            && let Some(refusal) = self.refusal(&batches, operations_max(client, prefix).await?)
-        {
+        let batches = capacity.batches(&plan.changes);
+        if let Some(refusal) = self.refusal(capacity, &batches).await? {
             print_note(&format!("warning: {refusal}"));
         }
         Ok(())
     }
 }
 
-/// Returns how many operations a transaction may have. That depends on the daemon's version and
-/// configuration, and on the cluster's format, so this tries transactions that do nothing.
-pub(super) async fn operations_max(client: &Client, prefix: &[u8]) -> Result<usize, Failure> {
-    let readable = Bytes::copy_from_slice(if prefix.is_empty() { b"k" } else { prefix });
-    let (mut accepted, mut refused) = (1, LARGE_TXN_OPERATIONS_MAX + 1);
-    let mut count = LARGE_TXN_OPERATIONS_MAX;
-    while accepted < count {
-        let or_else = vec![TxnOperation::Get(Target::Key(readable.clone())); count];
-        let request = TxnRequest { or_else, ..TxnRequest::default() };
-        match client.txn(&request, &WriteOptions::retrying(RETRY_FOR)).await {
-            Ok(_) => accepted = count,
-            Err(error) if is_too_large(&error) => refused = count,
-            Err(error) => return Err(Failure::of_read(error)),
-        }
-        count = accepted.midpoint(refused);
-    }
-    Ok(accepted)
-}
-
-fn is_too_large(error: &Error) -> bool {
-    error.code() == Some(Code::TooLarge)
-}
-
-/// Makes the changes below `prefix`. Returns the revision of each transaction. `retry` tells the
-/// user how to continue after a failure.
+/// Makes the changes. Returns the revision of each transaction. `retry` tells the user how to
+/// continue after a failure.
 pub(super) async fn apply(
-    client: &Client,
-    prefix: &[u8],
+    capacity: &mut Capacity<'_>,
     plan: &Plan,
     parts: Parts,
     retry: &str,
@@ -103,14 +79,13 @@ pub(super) async fn apply(
     if changes.is_empty() {
         return Ok(Vec::new());
     }
-    let operations_max = operations_max(client, prefix).await?;
-    let batches = rehearse(client, batches(changes, operations_max)).await?;
-    if let Some(refusal) = parts.refusal(&batches, operations_max) {
+    let batches = rehearse(capacity, changes).await?;
+    if let Some(refusal) = parts.refusal(capacity, &batches).await? {
         return Err(Failure::new(USAGE, format!("nothing was changed: {refusal}")));
     }
     // A single transaction cannot stop halfway, and not every caller may read the metrics.
     if batches.len() > 1
-        && let Ok(metrics) = client.metrics().await
+        && let Ok(metrics) = capacity.client.metrics().await
     {
         check_quota(changes, &metrics)
             .map_err(|error| Failure::new(FAILED, format!("nothing was changed: {error}")))?;
@@ -121,8 +96,7 @@ pub(super) async fn apply(
     let mut revisions = Vec::new();
     let mut done = 0;
     for batch in batches {
-        let guards = &plan.guards[..plan.guards.len().min(operations_max - batch.len())];
-        let send = send_guarded(client, batch, guards);
+        let send = send_guarded(capacity, batch, &plan.guards);
         let sent = match &mut signals {
             Some(signals) => unless_signalled(signals, async { Ok(send.await) }).await,
             None => Ok(send.await),
@@ -182,18 +156,29 @@ impl Stop {
 
 /// Returns batches that this daemon accepts. Its limits of size may be lower than the defaults.
 async fn rehearse<'a>(
-    client: &Client,
-    mut pending: Vec<&'a [Change]>,
+    capacity: &mut Capacity<'_>,
+    changes: &'a [Change],
 ) -> Result<Vec<&'a [Change]>, Failure> {
     let mut accepted = Vec::new();
-    pending.reverse();
+    let mut done = 0;
+    let mut pending = VecDeque::from(capacity.batches(changes));
 
-    while let Some(batch) = pending.pop() {
-        match send(client, batch, &[], |_| NEVER).await {
-            Ok(_) => accepted.push(batch),
+    while let Some(batch) = pending.pop_front() {
+        match send(capacity.client, batch, &[], |_| NEVER).await {
+            Ok(_) => {
+                capacity.accept(batch);
+                accepted.push(batch);
+                done += batch.len();
+            }
             Err(error) if is_too_large(&error) && batch.len() > 1 => {
-                let (first, second) = batch.split_at(batch.len() / 2);
-                pending.extend([second, first]);
+                if capacity.is_exceeded_by(batch).await.map_err(Failure::of_read)? {
+                    // An undo recognizes parts by their being full.
+                    pending = capacity.batches(&changes[done..]).into();
+                } else {
+                    // This finds the key to blame.
+                    let (first, second) = batch.split_at(batch.len() / 2);
+                    pending = [first, second].into_iter().chain(pending).collect();
+                }
             }
             Err(error) => {
                 let mut failure = Failure::from(error).into_read_failure();
@@ -210,14 +195,17 @@ async fn rehearse<'a>(
 
 /// Sends a batch with as many of the guards as the request has room for.
 async fn send_guarded(
-    client: &Client,
+    capacity: &mut Capacity<'_>,
     batch: &[Change],
-    mut guards: &[(Bytes, u64)],
+    guards: &[(Bytes, u64)],
 ) -> Result<Option<u64>, Error> {
+    let mut count = guards.len().min(capacity.operations_at_most().saturating_sub(batch.len()));
     loop {
-        match send(client, batch, guards, |change| change.revision).await {
-            Err(error) if is_too_large(&error) && !guards.is_empty() => {
-                guards = &guards[..guards.len() / 2];
+        match send(capacity.client, batch, &guards[..count], |change| change.revision).await {
+            Err(error) if is_too_large(&error) && count > 0 => {
+                let operations = capacity.operations(batch.len() + count).await?;
+                let room = operations.saturating_sub(batch.len());
+                count = if room < count { room } else { count / 2 };
             }
             result => return result,
         }

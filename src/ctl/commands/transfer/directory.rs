@@ -14,13 +14,14 @@ use std::path::{Path, PathBuf};
 use quorumd_base::limits;
 
 use super::keys::{Prefix, Values};
+use super::marker::{self, Marker};
 use super::paths::{self, INCOMPLETE, is_ignored};
 use super::source::Source;
 use crate::output_file::OutputFile;
 
 pub(super) fn read(root: &Path, prefix: &Prefix) -> Result<Source, String> {
     let Listing { files, incomplete } = list(root)?;
-    if let Some(folder) = incomplete.into_iter().next().or_else(|| incomplete_parent(root)) {
+    if let Some(folder) = incomplete.into_iter().next().or_else(|| incomplete_parents(root).pop()) {
         return Err(format!(
             "an export to {} has not finished, so files may be missing or outdated: repeat the \
              export, or remove {} to import the files as they are",
@@ -38,20 +39,48 @@ pub(super) fn read(root: &Path, prefix: &Prefix) -> Result<Source, String> {
     Ok(source)
 }
 
-/// Returns a directory above `root` that has the marker. Another user's marker does not count,
+/// Returns the directories above `root` that have the marker. Another user's marker does not count,
 /// because anybody can create one in `/tmp`.
-fn incomplete_parent(root: &Path) -> Option<PathBuf> {
-    let root = root.canonicalize().ok()?;
-    let owner = root.metadata().ok()?.uid();
+fn incomplete_parents(root: &Path) -> Vec<PathBuf> {
+    let (Ok(root), Ok(metadata)) = (root.canonicalize(), root.metadata()) else {
+        return Vec::new();
+    };
+    let owner = metadata.uid();
     let is_marked = |folder: &&Path| {
         folder.join(INCOMPLETE).symlink_metadata().is_ok_and(|marker| marker.uid() == owner)
     };
-    root.ancestors().find(is_marked).map(Path::to_owned)
+    root.ancestors().skip(1).filter(is_marked).map(Path::to_owned).collect()
+}
+
+/// Reserves the directory for an export. Returns `None` if it already holds exactly these values.
+pub(super) fn begin(root: &Path, values: &Values) -> Result<Option<Marker>, String> {
+    check(root, values)?;
+    let is_current = values.iter().all(|(name, value)| has_value(&path_of(root, name), value));
+    if is_current && list(root)?.incomplete.is_empty() {
+        return Ok(None);
+    }
+
+    let marker = Marker::acquire(root).map_err(at(&root.join(INCOMPLETE)))?;
+    // Another export may have added files since the first check.
+    match check_alone(root).and_then(|()| check(root, values)) {
+        Ok(()) => Ok(Some(marker)),
+        Err(error) => {
+            marker.withdraw();
+            Err(error)
+        }
+    }
+}
+
+/// Fails if an export is writing a directory above or below `root`.
+fn check_alone(root: &Path) -> Result<(), String> {
+    let below = list(root)?.incomplete.into_iter().filter(|folder| folder != root);
+    let mut folders = below.chain(incomplete_parents(root));
+    folders.try_for_each(|folder| marker::check_idle(&folder).map_err(at(&folder.join(INCOMPLETE))))
 }
 
 /// Checks that the directory will hold exactly these values after [`write()`]. A file of a deleted
 /// key would come back with the next import, but an export deletes nothing.
-pub(super) fn check(root: &Path, values: &Values) -> Result<(), String> {
+fn check(root: &Path, values: &Values) -> Result<(), String> {
     paths::check(root.as_os_str().as_bytes(), values)?;
     if !root.try_exists().map_err(at(root))? {
         return Ok(());
@@ -66,7 +95,7 @@ pub(super) fn check(root: &Path, values: &Values) -> Result<(), String> {
             root.join(first).display()
         ));
     }
-    match values.keys().map(|name| root.join(OsStr::from_bytes(name))).find(|path| path.is_dir()) {
+    match values.keys().map(|name| path_of(root, name)).find(|path| path.is_dir()) {
         Some(path) => Err(format!("{} is a directory: remove it", path.display())),
         None => Ok(()),
     }
@@ -74,31 +103,33 @@ pub(super) fn check(root: &Path, values: &Values) -> Result<(), String> {
 
 /// Writes the files whose content differs, for their owner only. If this fails or is dropped, the
 /// marker stays.
-pub(super) async fn write(root: &Path, values: &Values) -> Result<(), String> {
-    let mut is_marked = false;
+pub(super) async fn write(root: &Path, values: &Values, _locked: Marker) -> Result<(), String> {
     for (name, value) in values {
         // The runtime notices a signal only while this future waits.
         tokio::task::yield_now().await;
-        let path = root.join(OsStr::from_bytes(name));
-        if read_value(&path).is_ok_and(|old| old == *value) {
-            continue;
+        let path = path_of(root, name);
+        if !has_value(&path, value) {
+            replace(&path, value).map_err(at(&path))?;
         }
-        if !is_marked {
-            let text = b"`quorumctl export` has not finished writing this directory.\n";
-            replace(&root.join(INCOMPLETE), text).map_err(at(root))?;
-            is_marked = true;
-        }
-        replace(&path, value).map_err(at(&path))?;
     }
 
-    // This also completes earlier exports to the directory or its subdirectories.
-    for marker in list(root)?.incomplete.iter().map(|folder| folder.join(INCOMPLETE)) {
+    // This also completes earlier exports to the directory or its subdirectories. The
+    // locked marker is the first of the list, and must go last.
+    for marker in list(root)?.incomplete.iter().rev().map(|folder| folder.join(INCOMPLETE)) {
         match fs::remove_file(&marker) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             removed => removed.map_err(at(&marker))?,
         }
     }
     Ok(())
+}
+
+fn path_of(root: &Path, name: &[u8]) -> PathBuf {
+    root.join(OsStr::from_bytes(name))
+}
+
+fn has_value(path: &Path, value: &[u8]) -> bool {
+    read_value(path).is_ok_and(|old| old == value)
 }
 
 fn replace(path: &Path, value: &[u8]) -> io::Result<()> {

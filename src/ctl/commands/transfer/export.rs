@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::document::{self, Syntax};
 use super::keys::{Prefix, Skip, Values, shown};
+use super::marker::Marker;
 use super::{directory, report};
 use crate::output::{Output, print_raw};
 use crate::output_file;
@@ -54,8 +55,9 @@ impl Export {
         let refused = |error| Failure::new(FAILED, format!("nothing was exported: {error}"));
         match destination {
             Destination::Directory => {
-                directory::check(path, &values).map_err(refused)?;
-                write_directory(path, &values).await?;
+                if let Some(marker) = directory::begin(path, &values).map_err(refused)? {
+                    write_directory(path, &values, marker).await?;
+                }
             }
             Destination::File(syntax) => {
                 output_file::write(path, document::write(&values, syntax).map_err(refused)?)
@@ -73,9 +75,10 @@ impl Export {
     }
 }
 
-async fn write_directory(path: &Path, values: &Values) -> Result<(), Failure> {
-    let write =
-        async { directory::write(path, values).await.map_err(|it| Failure::new(FAILED, it)) };
+async fn write_directory(path: &Path, values: &Values, marker: Marker) -> Result<(), Failure> {
+    let write = async {
+        directory::write(path, values, marker).await.map_err(|it| Failure::new(FAILED, it))
+    };
     unless_signalled(&mut Signals::listen()?, write).await.map_err(|failure| {
         // The failure of a signal has no message.
         let cause = if failure.message.is_empty() { "interrupted" } else { &failure.message };
@@ -92,6 +95,14 @@ fn destination(path: &Path, output: Output) -> Result<Destination, Failure> {
         b"-" => Ok(Destination::Stdout(Syntax::Json)),
         name if name.ends_with(b"/") || (path.is_dir() && !path.is_symlink()) => {
             Ok(Destination::Directory)
+        }
+        _ if path.is_dir() => {
+            let link = path.display();
+            let why = format!(
+                "{link} is a symbolic link to a directory: write {link}/ to export there, or name \
+                 a regular file, or \"-\" for standard output"
+            );
+            Err(Failure::new(USAGE, why))
         }
         name => {
             output_file::check_name(path)?;

@@ -11,6 +11,7 @@ use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, SUCCESS, USAGE};
 use quorumd_support::terminal::print_note;
 
 use super::apply::{Parts, apply};
+use super::capacity::Capacity;
 use super::keys::Prefix;
 use super::plan::{Extra, Plan};
 use super::report::{self, Outcome, Report};
@@ -114,11 +115,12 @@ impl Import {
         }
 
         let parts = if self.allow_parts { Parts::Allowed } else { Parts::Refused };
+        let capacity = &mut Capacity::new(client, prefix);
         let outcome = if self.dry_run {
-            parts.warn(client, prefix, &plan).await?;
+            parts.warn(capacity, &plan).await?;
             Outcome::DryRun
         } else {
-            Outcome::Applied(apply(client, prefix, &plan, parts, "repeat the command").await?)
+            Outcome::Applied(apply(capacity, &plan, parts, "repeat the command").await?)
         };
         session.output.print(&Report::new(&plan, &outcome), report::text(&plan, &outcome))?;
         Ok(if self.exit_code && !plan.changes.is_empty() { CONDITION_FAILED } else { SUCCESS })

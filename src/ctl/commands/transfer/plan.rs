@@ -114,11 +114,11 @@ impl Plan {
                 let key = shown(key);
                 return Err(format!("{key} has changed at revision {revision}, after {reviewed}"));
             }
-            // Compaction retains a deletion, until newer ones displace it.
-            if old.is_none() && diff.evicted {
+            // `forget` erases even a deletion, and leaves no trace but a compaction.
+            if old.is_none() && diff.compacted {
                 let key = shown(key);
                 return Err(format!(
-                    "the history after {reviewed} is incomplete, so {key} may have been deleted"
+                    "the history after {reviewed} is compacted, so {key} may have been deleted"
                 ));
             }
         }
@@ -181,15 +181,19 @@ pub(super) fn request_bytes(change: &Change) -> usize {
     serde_json::to_vec(&alone).map_or(0, |json| json.len() - ENVELOPE_BYTES + ",,".len())
 }
 
-/// Divides changes into the fewest batches that fit the default size of a request. A change that
-/// fits none is a batch of its own.
-pub(super) fn batches(mut changes: &[Change], operations_max: usize) -> Vec<&[Change]> {
+/// Divides changes into the fewest batches that fit these limits. A change that fits none is a
+/// batch of its own.
+pub(super) fn batches(
+    mut changes: &[Change],
+    operations_max: usize,
+    bytes_max: usize,
+) -> Vec<&[Change]> {
     let mut batches = Vec::new();
     while !changes.is_empty() {
         let mut bytes = 0;
         let fits = |change: &&Change| {
             bytes += request_bytes(change);
-            bytes <= BATCH_BYTES_MAX
+            bytes <= bytes_max
         };
         let count = changes.iter().take(operations_max).take_while(fits).count();
         let (batch, rest) = changes.split_at(count.max(1));

@@ -426,11 +426,17 @@ fn batches_fit_a_transaction() {
         let new = Some(Bytes::from(value));
         let change = |_| Change { key: "k".into(), old: None, new: new.clone(), revision: 0 };
         let changes: Vec<Change> = (0..count).map(change).collect();
-        for batch in batches(&changes, 128).iter().filter(|batch| batch.len() > 1) {
+        for batch in batches(&changes, 128, super::plan::BATCH_BYTES_MAX)
+            .iter()
+            .filter(|batch| batch.len() > 1)
+        {
             let json = serde_json::to_vec(&transaction(batch, |_| u64::MAX)).unwrap();
             assert!(json.len() <= limits::REQUEST_BYTES_MAX);
         }
-        batches(&changes, 128).iter().map(|batch| batch.len()).collect::<Vec<_>>()
+        batches(&changes, 128, super::plan::BATCH_BYTES_MAX)
+            .iter()
+            .map(|batch| batch.len())
+            .collect::<Vec<_>>()
     };
     assert_eq!(sizes(300, Vec::new()), [128, 128, 44]);
     assert_eq!(sizes(3, vec![0xff; 500_000]), [2, 1]);

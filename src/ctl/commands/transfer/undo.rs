@@ -2,20 +2,24 @@
 //!
 //! The whole plan is read before the first write, because the writes can cause a compaction.
 
+mod parts;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorumd_base::{is_activity_record, is_reserved, limits};
 use quorumd_client::messages::{ChangedKey, DiffAnswer, PrefixChange};
-use quorumd_client::{Client, Code, KeyChange, KeyChangeKind, LogOptions};
+use quorumd_client::{Client, KeyChange, KeyChangeKind, LogOptions};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, USAGE};
 use quorumd_support::terminal::print_note;
 use serde::Serialize;
 
+use self::parts::check_not_a_part;
 pub(crate) use super::apply::Parts;
-use super::apply::{RETRY_FOR, apply, operations_max};
+use super::apply::{RETRY_FOR, apply};
+use super::capacity::Capacity;
 use super::keys::{Skip, reserved, shown};
-use super::plan::{BATCH_BYTES_MAX, Change, Plan, request_bytes};
+use super::plan::{Change, Plan};
 use super::report::{self, Outcome, Report};
 use crate::hints::hint_at_glob;
 use crate::session::Session;
@@ -52,11 +56,12 @@ impl UndoPrefix {
             return Err(Failure::new(USAGE, reserved(&self.prefix)));
         }
         let client = &session.client;
+        let capacity = &mut Capacity::new(client, &self.prefix);
         let (to, series) = match self.to {
             Some(to) => (to, None),
             None => {
                 let series = last_series(client, &self.prefix).await?;
-                let series = check_not_a_part(client, &self.prefix, series).await?;
+                let series = check_not_a_part(capacity, &self.prefix, series).await?;
                 (series.last - 1, Some(series))
             }
         };
@@ -75,7 +80,7 @@ impl UndoPrefix {
         }
 
         let outcome = if self.dry_run {
-            self.parts.warn(client, &self.prefix, &plan).await?;
+            self.parts.warn(capacity, &plan).await?;
             Outcome::DryRun
         } else {
             // After an interruption, the last revision is a part of this undo.
@@ -83,7 +88,7 @@ impl UndoPrefix {
             if series.is_some() && plan.changes.len() > 1 {
                 print_note(&format!("undoing revision {}; if interrupted, {retry}", to + 1));
             }
-            Outcome::Applied(apply(client, &self.prefix, &plan, self.parts, &retry).await?)
+            Outcome::Applied(apply(capacity, &plan, self.parts, &retry).await?)
         };
 
         let series = series.filter(|series| series.first < series.last);
@@ -103,64 +108,6 @@ impl UndoPrefix {
         }
         Ok(report_losses(&plan, &diff, to))
     }
-}
-
-/// Refuses to revert only the end of a deletion or import that took several revisions. Returns the
-/// series, or only its last revision if that looks like a command of its own.
-async fn check_not_a_part(
-    client: &Client,
-    prefix: &[u8],
-    series: Series,
-) -> Result<Series, Failure> {
-    let Some(previous) = series.previous.filter(|it| *it >= series.first) else {
-        return Ok(series);
-    };
-    let previous = request_sizes(client, prefix, previous).await?;
-    let last = request_sizes(client, prefix, series.last).await?;
-    // The parts of an older daemon may still be in the history.
-    let is_full = previous.len() >= limits::ENTRY_CHANGES_MAX
-        || previous.len() == limits::TXN_OPERATIONS_MAX
-        || previous.iter().chain(last.iter().max()).sum::<usize>() > BATCH_BYTES_MAX
-        || previous.len() == operations_max(client, prefix).await?;
-    if !is_full {
-        // A lowered `limits.request_bytes` makes parts that do not look full. Single keys are far
-        // more often separate writes, and so is a full revision after a smaller one.
-        if previous.len() > 1 && (2..limits::ENTRY_CHANGES_MAX).contains(&last.len()) {
-            return Ok(series);
-        }
-        return Ok(Series { first: series.last, is_whole_log: false, ..series });
-    }
-    let message = format!(
-        "nothing was changed: {}, or revert only the last revision with --to {}",
-        series.advice("see all of it"),
-        series.last - 1
-    );
-    Err(Failure::new(CONDITION_FAILED, message))
-}
-
-/// Returns the bytes that each change of a revision takes in a request. The command may have had a
-/// wider prefix than the undo, so this looks at the widest folder that the caller may read.
-async fn request_sizes(
-    client: &Client,
-    prefix: &[u8],
-    revision: u64,
-) -> Result<Vec<usize>, Failure> {
-    let limit = Some(limits::ENTRY_CHANGES_MAX as u64);
-    let options = LogOptions { limit, revision: Some(revision), ..LogOptions::default() };
-    let mut folders = prefix.split_inclusive(|byte| *byte == b'/');
-    let mut end = 0;
-    let page = loop {
-        match client.log_prefix(&prefix[..end], &Bytes::new(), &options).await {
-            Err(error) if error.code() == Some(Code::Forbidden) && end < prefix.len() => {
-                end += folders.next().map_or(0, <[u8]>::len);
-            }
-            page => break page.map_err(Failure::of_read)?,
-        }
-    };
-    let size = |PrefixChange { key, change, .. }| {
-        request_bytes(&Change { key, old: None, new: change.value, revision: 0 })
-    };
-    Ok(page.changes.into_iter().filter(|it| it.change.revision == revision).map(size).collect())
 }
 
 /// Refuses a prefix without keys, unless the history shows that it has had some.
@@ -312,7 +259,7 @@ impl Series {
             return false;
         }
         // Others can write between two parts.
-        if (&change.node, change.uid) != (&self.oldest.node, self.oldest.uid) {
+        if !self.has_author_of(&change) {
             return true;
         }
         // An import deletes last.
@@ -322,6 +269,10 @@ impl Series {
         self.previous = self.previous.or((change.revision < self.last).then_some(change.revision));
         self.oldest = change;
         !deletes_first && self.keys.insert(key)
+    }
+
+    fn has_author_of(&self, change: &KeyChange) -> bool {
+        (&change.node, change.uid) == (&self.oldest.node, self.oldest.uid)
     }
 
     fn advice(&self, purpose: &str) -> String {

@@ -18,8 +18,8 @@ use crate::api::context::Context;
 use crate::api::context::page::{count_keys, count_of};
 use crate::api::context::scans::Extent;
 use crate::api::context::views::record_view;
-use crate::api::rights::permit::{Requester, write_key};
-use crate::host::RequiredRight;
+use crate::api::rights::permit::{Requester, read_key, write_key};
+use crate::host::{RequiredRight, Subject};
 use crate::node::Consistency;
 use crate::sidecar::http::memory::json_bytes;
 use crate::sidecar::http::problem::{ApiError, ApiResult, idempotency_conflict};
@@ -39,6 +39,7 @@ pub(crate) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
         body::non_null_json(request.body, context.options.request_bytes_max).await?;
     let txn = read(context, payload)?;
 
+    refuse_guard_of_writer(context, &request.subject, &txn)?;
     let (wanted, leases) = required_access(&txn);
     let permit = context.permit(&request.subject, fence::with_right(wanted, fence.as_deref()))?;
     let requester =
@@ -84,6 +85,20 @@ pub(crate) async fn txn(context: &Context, request: ApiRequest) -> ApiResult {
         }
         other => Err(idempotency_conflict(&other)),
     }
+}
+
+/// Refuses a put that is guarded by its key's lease, if the caller may write the key but not read
+/// it. Logs no warning, because `quorumctl put` tries this first, and then sends a plain `PUT`.
+fn refuse_guard_of_writer(context: &Context, subject: &Subject, txn: &Txn) -> Result<(), ApiError> {
+    if let [Compare { keys, field: CompareField::Lease(LeaseId(0)), .. }] = &txn.compares[..]
+        && let ([TxnOperation::Put { key, .. }], []) = (&txn.then[..], &txn.or_else[..])
+        && keys.contains(key)
+        && context.may(subject, write_key(key))
+        && !context.may(subject, read_key(key))
+    {
+        return Err(ApiError::forbidden("the comparison needs the right to read its key"));
+    }
+    Ok(())
 }
 
 /// Returns how many records a transaction may return.

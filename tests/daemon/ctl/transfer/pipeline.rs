@@ -209,22 +209,78 @@ fn of_two_simultaneous_conditional_imports_only_one_succeeds() {
 }
 
 #[test]
-fn a_compaction_neither_stops_a_conditional_import_nor_hides_a_deletion() {
+fn after_a_compaction_a_conditional_import_updates_keys_but_creates_none() {
     let app = Pipeline::start();
+    let admin = app.cluster.nodes[0].admin_socket();
     let compact = || {
         app.run("put other 1");
         let revision = get(app.cluster.socket(0), "/v1/log/any").json()["revision"].to_string();
-        expect_success(&app.cluster.nodes[0].admin_socket(), &["compact", &revision]);
+        expect_success(&admin, &["compact", &revision]);
     };
-    app.write("new: 1\n");
+    app.run("put app/secret 0");
+    app.write("secret: 1\n");
     let reviewed = app.review();
     compact();
     app.run(&reviewed);
 
     let reviewed = app.review();
-    app.run("delete app/new");
+    app.run("delete app/secret");
     compact();
-    assert!(app.refused(&reviewed, 4).contains("app/new"));
+    assert!(app.refused(&reviewed, 4).contains("app/secret"));
+    expect_success(&admin, &["forget", "app/secret"]);
+    assert!(app.refused(&reviewed, 4).contains("app/secret"));
+    app.run(&app.review());
+}
+
+#[test]
+fn an_undo_notices_the_parts_of_a_lowered_request_size() {
+    let limits = "limits: {value_bytes: 8KiB, request_bytes: 16KiB}\n";
+    let app = Pipeline::new(limits, quorumd::engine::wire::FORMAT);
+    let (large, medium) = ("v".repeat(8_190), "v".repeat(1_000));
+    let even = (10..50).map(|key| format!("k{key}: {medium}\n")).collect::<String>();
+    for text in [even, format!("a: {large}\nb: {large}\nc: 1\nd: 1\n")] {
+        app.write(&text);
+        assert!(app.run("import").contains(" transactions"));
+        assert!(app.refused("undo --prefix app/", 4).contains("--to"));
+    }
+
+    app.run("put app/x 1");
+    app.run("put app/y 1");
+    assert!(app.run("undo --prefix app/").starts_with("delete app/y\n"));
+}
+
+#[test]
+fn an_undo_of_a_subfolder_notices_a_part_between_its_updates_and_its_deletions() {
+    let app = Pipeline::start();
+    app.write("a/kept: 1\na/pruned: 1\n");
+    app.run("import");
+    let large = "v".repeat(800_000);
+    let small: String = (0..999).map(|key| format!("d{key}: 1\n")).collect();
+    app.write(&format!("a/kept: 2\nb: {large}\nc: {large}\n{small}"));
+    app.run("import --prune --allow-parts");
+    assert!(app.refused("undo --prefix app/a/", 4).contains("--to"));
+}
+
+#[test]
+fn an_undo_notices_a_deletion_that_earlier_deletions_have_divided() {
+    let app = Pipeline::start();
+    for part in 0..10 {
+        let put = |key| json!({"put": {"key": format!("app/b/{part}/{key}"), "value": ""}});
+        let txn = json!({"then": Value::from_iter((0..1_000).map(put))});
+        post(app.cluster.socket(0), "/v1/txn", &txn.to_string()).expect(200);
+    }
+    app.run("delete --prefix app/b/");
+    app.write("a: 1\nc: 1\n");
+    app.run("import");
+    app.run("delete --prefix app/");
+    assert!(app.refused("undo --prefix app/", 4).contains("--to"));
+
+    // One deletion of `app/` would not have spared `app/a`.
+    app.write("a: 1\nc: 1\nd: 1\n");
+    app.run("import");
+    app.run("delete app/c");
+    app.run("delete app/d");
+    assert!(app.run("undo --prefix app/").starts_with("create app/d\n"));
 }
 
 #[test]

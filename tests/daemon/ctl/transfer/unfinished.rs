@@ -18,7 +18,7 @@ use crate::support::http::{get, put};
 
 /// Returns a socket that leads to the daemon. `may_pass` gets the daemon's socket and each piece of
 /// a request before the daemon does, and can drop that piece.
-fn proxy(
+pub(super) fn proxy(
     cluster: &Cluster,
     may_pass: impl Fn(&Path, &[u8]) -> bool + Send + Sync + 'static,
 ) -> PathBuf {
