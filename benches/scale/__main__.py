@@ -16,6 +16,7 @@ from subprocess import SubprocessError
 # The other benchmark in Python provides `cluster` and `connection`.
 sys.path.append(str(Path(__file__).resolve().parents[1] / "work"))
 
+import libraries
 import sidecars
 import trial
 from connection import Failure
@@ -87,7 +88,9 @@ def main() -> None:
     cases = list(select(arguments))
     if not cases:
         raise Failure("no selected row has such an interface and sidecar")
-    trial.require_programs(programs, {interface for _, interface, _ in cases})
+    interfaces = {interface for _, interface, _ in cases}
+    trial.require_programs(programs, interfaces)
+    libraries.build(programs, interfaces)
 
     print(f"| feature | interface | sidecar | n | {' | '.join(HEADINGS)} |")
     print("|---|---|---|--:|--:|--:|--:|--:|")

@@ -112,6 +112,16 @@ class Methods:
         for lock in self._locks:
             lock.release()
 
+    def lock(self, name: str) -> int:
+        """Runs an empty function under a lock, and returns its token."""
+        with self._client.lock(name, ttl=LONG_SECONDS) as hold:
+            return hold.token
+
+    def lead(self, name: str) -> int:
+        """Runs an empty function as a leader, and returns its token."""
+        with self._client.candidate(name) as candidate, candidate.lead(grace=1) as leadership:
+            return leadership.token
+
     def locks(self) -> list[str]:
         return [view.name for view in self._client.locks().locks]
 

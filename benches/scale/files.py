@@ -86,6 +86,11 @@ class _Templates:
         self.values[key] = self._trial.inputs.name()
         self._trial.admin.put(key, self.values[key])
 
+    def change_ten_times(self) -> None:
+        for key in islice(cycle(self.values), 10):
+            self.change(key)
+            self.wait()
+
     def wait(self) -> None:
         wait_until("all files are current", self.are_current)
 
@@ -93,6 +98,7 @@ class _Templates:
         """Starts the service, and returns the function that stops it."""
         process = self._trial.client.start(*self.arguments)
         self.wait()
+        self._trial.processes.count_children(process)
         return lambda: self._trial.client.stop(process)
 
 
@@ -118,9 +124,17 @@ def changes(trial: Trial) -> None:
     templates = _Templates(trial)
     templates.start()
     with trial.measured():
-        for key in islice(cycle(templates.values), 10):
-            templates.change(key)
-            templates.wait()
+        templates.change_ten_times()
+
+
+def template_process(trial: Trial) -> None:
+    """Measures only the child that renders the templates, from its start."""
+    templates = _Templates(trial)
+    with trial.measured():
+        templates.start()
+        _parent, child = trial.processes.running
+        trial.processes.running[:] = [child]
+        templates.change_ten_times()
 
 
 def _directory(trial: Trial) -> tuple[list[str | Path], dict[str, str]]:

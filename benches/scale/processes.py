@@ -1,4 +1,4 @@
-"""The clients that are processes of their own: two command lines and two libraries."""
+"""The clients that are processes of their own: two command lines and four libraries."""
 
 import json
 import os
@@ -40,6 +40,7 @@ class Processes:
         self._directory = directory
         self._cleanup = cleanup
         self._log = directory / "log"
+        self._children: dict[int, list[int]] = {}
         self.running: list[int] = []
         """The processes that keep running."""
         self.peaks_mb: list[float] = []
@@ -50,8 +51,15 @@ class Processes:
         self.running.append(process.pid)
         return process
 
+    def count_children(self, process: Process) -> None:
+        """Adds the children of a running process to the figures. They must end with it."""
+        children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text()
+        self._children[process.pid] = list(map(int, children.split()))
+        self.running += self._children[process.pid]
+
     def stop(self, process: Process) -> None:
-        self.running.remove(process.pid)
+        for pid in (process.pid, *self._children.pop(process.pid, [])):
+            self.running.remove(pid)
         process.terminate()
         process.wait()
 
@@ -97,7 +105,7 @@ def _end(process: Process) -> None:
 
 
 class Library:
-    """Forwards each method to `client.py` or `client.rs`, as one line of JSON in each direction."""
+    """Forwards each method to a program like `client.py`, as one line of JSON in each direction."""
 
     def __init__(self, processes: Processes, *command: object) -> None:
         self._process = processes.start(*command)

@@ -55,6 +55,22 @@ def timed_locks(trial: Trial) -> None:
     expect("remaining locks", _own(trial, trial.admin.locks()), set())
 
 
+def locked_work(trial: Trial) -> None:
+    names = _names(trial)
+    with trial.measured():
+        tokens = [trial.client.lock(name) for name in names]
+    expect("the tokens", tokens, sorted(set(tokens)))
+    expect("remaining locks", _own(trial, trial.admin.locks()), set())
+
+
+def leading_work(trial: Trial) -> None:
+    names = _names(trial)
+    with trial.measured():
+        tokens = [trial.client.lead(name) for name in names]
+    expect("the tokens", tokens, sorted(set(tokens)))
+    expect("remaining leaders", trial.admin.list_keys(f"_elections/{trial.name}"), {})
+
+
 def lock_list(trial: Trial) -> None:
     names = _names(trial)
     trial.cleanup.callback(trial.admin.unlock_all)

@@ -26,7 +26,7 @@ MEMBER = ("member",)
 # A command is a process, so the rows that run n commands have smaller sizes.
 # An agent can have 1,024 open requests, which limits the watchers and waiters.
 ROWS = [
-    Row("put, get and delete n keys", keys.single, 500, f"{NATIVE} etcd"),
+    Row("put, get and delete n keys", keys.single, 500, f"{NATIVE} go node etcd"),
     Row("put, get and delete n keys", keys.single, 20, "quorumctl etcdctl"),
     Row("20 transactions of n keys", keys.transactions, 12, f"{NATIVE} quorumctl etcd"),
     Row("list n keys", keys.listing, 5_000, f"{NATIVE} quorumctl etcd etcdctl"),
@@ -36,7 +36,7 @@ ROWS = [
     Row("undo a prefix of n keys", keys.undo_prefix, 2_000, "quorumctl"),
     Row("forget n deleted keys", keys.forget, 5_000, f"{NATIVE} quorumctl", MEMBER),
     Row("watch n keys, n/10 changes", keys.watch, 2_000, f"{NATIVE} quorumctl etcd etcdctl"),
-    Row("mirror n keys, n/10 changes", keys.mirror, 2_000, "python"),
+    Row("mirror n keys, n/10 changes", keys.mirror, 2_000, "python go node"),
     Row("long poll of n keys, 10 changes", keys.poll, 500, "http"),
     Row("n watchers, 20 changes", keys.watchers, 80, f"{NATIVE} etcd"),
     Row("n watchers, 20 changes", keys.watchers, 10, "quorumctl"),
@@ -45,12 +45,14 @@ ROWS = [
     Row("revoke a lease with n keys", queues.leased_keys, 1_000, f"{NATIVE} quorumctl etcd"),
     Row("register n workers", queues.registrations, 40, "python rust"),
     Row("acquire and release n timed locks", queues.timed_locks, 400, NATIVE),
+    Row("run a function under each of n locks", queues.locked_work, 400, "python go node"),
+    Row("run a function as each of n leaders", queues.leading_work, 40, "python go node"),
     Row("list n locks", queues.lock_list, 400, f"{NATIVE} quorumctl"),
     Row("steps in n elections", queues.leaders, 40, NATIVE),
     Row("steps of n standbys", queues.standbys, 40, NATIVE),
-    Row("n waiters for a lock", queues.lock, 80, f"{NATIVE} etcd"),
+    Row("n waiters for a lock", queues.lock, 80, f"{NATIVE} go node etcd"),
     Row("n waiters for a lock", queues.lock, 10, "quorumctl"),
-    Row("n waiters for a semaphore with n holders", queues.semaphore, 80, NATIVE),
+    Row("n waiters for a semaphore with n holders", queues.semaphore, 80, f"{NATIVE} go node"),
     Row("n waiters for a semaphore with n holders", queues.semaphore, 10, "quorumctl"),
     Row("n candidates in an election", queues.election, 80, f"{NATIVE} etcd"),
     Row("n candidates in an election", queues.election, 10, "quorumctl"),
@@ -69,6 +71,7 @@ ROWS = [
     Row("n templates over 25n keys, once", files.render_once, 20, "quorumctl"),
     Row("n templates over 25n keys, restart", files.restart, 20, "quorumctl"),
     Row("n templates over 25n keys, 10 changes", files.changes, 20, "quorumctl"),
+    Row("the child that renders n templates, 11 times", files.template_process, 20, "quorumctl"),
     Row("publish n files", files.publish, 500, "quorumctl"),
     Row("publish n files again, without state", files.publish_again, 500, "quorumctl"),
 ]

@@ -15,12 +15,13 @@ from typing import Any
 
 from connection import Failure
 from inputs import Inputs
+from libraries import GO_CLIENT, NODE_CLIENT
 from meter import Cost, Meter, ended_children_ms, settle
 from over_http import Etcd, Http
 from processes import Etcdctl, Library, Processes, Quorumctl
 from sidecars import KINDS, Sidecars
 
-INTERFACES = ("http", "quorumctl", "python", "rust", "etcd", "etcdctl")
+INTERFACES = ("http", "quorumctl", "python", "rust", "go", "node", "etcd", "etcdctl")
 RUST_CLIENT = "examples/scale_client"
 PYTHON_CLIENT = Path(__file__).with_name("client.py")
 
@@ -45,11 +46,11 @@ class Trial:
         self.prefix = f"{self.name}/"
         self.cost: Cost | None = None
         self._daemons = sidecars.pids
-        self._processes = Processes(self.directory, self.cleanup)
+        self.processes = Processes(self.directory, self.cleanup)
 
         # These two prepare the store and check the results.
         self.admin = Http(sidecars.sockets["member"], self.cleanup)
-        self.admin_ctl = Quorumctl(self._processes, sidecars.programs, sidecars.sockets["member"])
+        self.admin_ctl = Quorumctl(self.processes, sidecars.programs, sidecars.sockets["member"])
         self.client = self._connect(sidecars, interface, sidecars.sockets[sidecar])
 
     def _connect(self, sidecars: Sidecars, interface: str, socket: str) -> Any:
@@ -57,15 +58,19 @@ class Trial:
             case "http":
                 return Http(socket, self.cleanup)
             case "quorumctl":
-                return Quorumctl(self._processes, sidecars.programs, socket)
+                return Quorumctl(self.processes, sidecars.programs, socket)
             case "python":
-                return Library(self._processes, sys.executable, PYTHON_CLIENT, socket)
+                return Library(self.processes, sys.executable, PYTHON_CLIENT, socket)
             case "rust":
-                return Library(self._processes, sidecars.programs / RUST_CLIENT, socket)
+                return Library(self.processes, sidecars.programs / RUST_CLIENT, socket)
+            case "go":
+                return Library(self.processes, sidecars.programs / GO_CLIENT, socket)
+            case "node":
+                return Library(self.processes, "node", sidecars.programs / NODE_CLIENT, socket)
             case "etcd":
                 return Etcd(sidecars.etcd_url, self.cleanup)
             case _:
-                return Etcdctl(self._processes, sidecars.etcd_url)
+                return Etcdctl(self.processes, sidecars.etcd_url)
 
     def fill(self, count: int) -> dict[str, str]:
         """Stores new keys below the prefix, and returns them."""
@@ -78,7 +83,7 @@ class Trial:
 
     @contextmanager
     def measured(self) -> Iterator[None]:
-        running, peaks = self._processes.running, self._processes.peaks_mb
+        running, peaks = self.processes.running, self.processes.peaks_mb
         settle(self._daemons + running)
         peaks.clear()
         daemons, clients, commands_ms = Meter(self._daemons), Meter(running), ended_children_ms()
@@ -104,7 +109,7 @@ def sidecars_of(interface: str) -> tuple[str, ...]:
 def require_programs(folder: Path, interfaces: set[str]) -> None:
     needed = [folder / "quorumd", folder / "quorumctl", "time"]
     needed += [folder / RUST_CLIENT] if "rust" in interfaces else []
-    needed += ["etcdctl"] if "etcdctl" in interfaces else []
+    needed += sorted(interfaces & {"etcdctl", "go", "node"})
     for program in needed:
         if not shutil.which(str(program)):
             raise Failure(f"{program} is missing: see docs/internals/benchmark-methods.md#growth")
