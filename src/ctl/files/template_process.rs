@@ -84,7 +84,8 @@ fn request(job: Job, template: &str, inputs: &Arc<Inputs>) -> Response {
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 child.kill();
-                return Err(vec![format!("it takes more than {RENDER_TIME_MAX}: simplify it")]);
+                let most = RENDER_TIME_MAX.as_duration();
+                return Err(vec![format!("it takes more than {most:?}: simplify it")]);
             }
             Err(_) => status = child.kill(),
         }
