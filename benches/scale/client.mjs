@@ -1,6 +1,8 @@
 // Calls the Node library for the benchmark, as client.py calls the Python library.
 
 import {writeSync} from 'node:fs';
+import {Socket} from 'node:net';
+import {StringDecoder} from 'node:string_decoder';
 import {Client} from 'quorumd';
 
 const LONG = 600_000;
@@ -17,7 +19,8 @@ const methods = {
   async mirror(prefix) {
     states = (await client.mirror(prefix))[Symbol.asyncIterator]();
     const texts = Object.create(null);
-    for (const [key, record] of (await states.next()).value.values) texts[key] = record.text;
+    for (const record of (await states.next()).value.values.values())
+      texts[record.key] = record.text;
     return texts;
   },
   next_mirrored: async key => (await states.next()).value.values.get(key).text,
@@ -35,10 +38,15 @@ const methods = {
 
 // The benchmark sends a line only after the result of the one before.
 let line = '';
-process.stdin.setEncoding('utf8').on('data', async text => {
-  line += text;
+const decoder = new StringDecoder();
+
+async function receive(length, buffer) {
+  line += decoder.write(buffer.subarray(0, length));
   if (!line.endsWith('\n')) return;
   const [method, ...parameters] = JSON.parse(line);
   line = '';
   writeSync(1, `${JSON.stringify((await methods[method](...parameters)) ?? null)}\n`);
-});
+}
+
+// The streams behind `process.stdin` would cost more than some of the calls.
+new Socket({fd: 0, writable: false, onread: {buffer: Buffer.alloc(65_536), callback: receive}});

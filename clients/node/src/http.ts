@@ -5,9 +5,9 @@
 import {connect, type Socket} from 'node:net';
 import {performance} from 'node:perf_hooks';
 import {StringDecoder} from 'node:string_decoder';
-import {setImmediate} from 'node:timers';
+import {clearTimeout, setImmediate, setTimeout} from 'node:timers';
 import {Broken, Connect, TimedOut, Unexpected} from './errors.js';
-import {after, onAbort} from './wait.js';
+import {onAbort, TIMER_MAX} from './wait.js';
 
 const IDLE_CONNECTIONS_MAX = 8;
 // The daemon closes idle connections after 300 s. A write at that moment has an unknown outcome.
@@ -104,28 +104,36 @@ function number(match: RegExpExecArray | null, radix: number, text: string): num
   return Number.parseInt(match[1], radix);
 }
 
+interface OpenExchange {
+  exchange: Exchange;
+  response: Response;
+  resolve: (response: Response) => void;
+  reject: (error: unknown) => void;
+  stopListening: () => void;
+}
+
 /** A socket that carries one exchange at a time. */
 class Connection {
   usedAt = -Infinity;
   readonly #socket: Socket;
   #isConnected = false;
-  #onData: ((data: Buffer) => void) | undefined;
-  #onFailure: ((error: unknown) => void) | undefined;
+  #open: OpenExchange | undefined;
+  #timer: {limit: number; handle: ReturnType<typeof setTimeout>} | undefined;
+  #expectations = 0;
 
   constructor(path: string) {
     const callback = (length: number): boolean => {
-      if (this.#onData) this.#onData(RECEIVED.subarray(0, length));
-      else this.close();
+      this.#receive(RECEIVED.subarray(0, length));
       return true;
     };
     this.#socket = connect({path, onread: {buffer: RECEIVED, callback}}).unref();
     this.#socket.on('connect', () => {
       this.#isConnected = true;
     });
-    this.#socket.on('error', cause => this.#onFailure?.(this.#explain(path, cause)));
-    this.#socket.on('close', () =>
-      this.#onFailure?.(new Broken('the daemon closed the connection')),
-    );
+    this.#socket.on('error', cause => this.#fail(this.#explain(path, cause)));
+    this.#socket.on('close', () => {
+      if (this.#open) this.#fail(new Broken('the daemon closed the connection'));
+    });
   }
 
   get isUsable(): boolean {
@@ -133,6 +141,7 @@ class Connection {
   }
 
   close(): void {
+    clearTimeout(this.#timer?.handle);
     this.#socket.destroy();
   }
 
@@ -142,47 +151,63 @@ class Connection {
     return new Connect(`cannot reach the daemon at ${path}: ${cause.message}; ${hint}`, {cause});
   }
 
-  exchange({bytes, silenceMax, signal, onLine}: Exchange): Promise<Response> {
+  exchange(exchange: Exchange): Promise<Response> {
+    const {bytes, signal, onLine} = exchange;
     return new Promise((resolve, reject) => {
-      const response = new Response(onLine);
-      let cancelTimer = (): void => {};
-      const end = (): void => {
-        this.#onData = this.#onFailure = undefined;
-        cancelTimer();
-        stopListening();
-      };
-      const fail = (error: unknown): void => {
-        end();
-        this.close();
-        reject(error);
-      };
-      const expectData = (): void => {
-        cancelTimer();
-        const limit = silenceMax();
-        // After a blocked event loop, timers run first, although the response may have arrived.
-        const cancel = after(limit, () =>
-          setImmediate(() => {
-            if (cancelTimer !== cancel || this.#onFailure !== fail) return;
-            fail(new TimedOut(`the daemon has sent nothing for ${Math.round(limit)} ms`));
-          }),
-        );
-        cancelTimer = cancel;
-      };
-
-      const stopListening = onAbort(signal, () => fail(signal?.reason));
-      this.#onFailure = fail;
-      this.#onData = data => {
-        try {
-          if (!response.push(data)) return this.#onData && expectData();
-          end();
-          resolve(response);
-        } catch (error) {
-          fail(error);
-        }
-      };
-      expectData();
+      const stopListening = onAbort(signal, () => this.#fail(signal?.reason));
+      this.#open = {exchange, response: new Response(onLine), resolve, reject, stopListening};
       this.#socket.write(bytes);
+      this.#expectData(exchange.silenceMax());
     });
+  }
+
+  #receive(data: Buffer): void {
+    const open = this.#open;
+    try {
+      if (!open) {
+        this.close();
+      } else if (open.response.push(data)) {
+        this.#end()?.resolve(open.response);
+      } else if (this.#open) {
+        this.#expectData(open.exchange.silenceMax());
+      }
+    } catch (error) {
+      this.#fail(error);
+    }
+  }
+
+  /** Restarts the timer, which is much cheaper than a new one for each request. */
+  #expectData(limit: number): void {
+    this.#expectations++;
+    if (this.#timer?.limit === limit) {
+      this.#timer.handle.refresh();
+      return;
+    }
+    clearTimeout(this.#timer?.handle);
+    const handle = setTimeout(() => this.#timeOut(limit), Math.min(limit, TIMER_MAX)).unref();
+    this.#timer = {limit, handle};
+  }
+
+  #timeOut(limit: number): void {
+    if (!this.#open) return;
+    // After a blocked event loop, timers run first, although the response may have arrived.
+    const expectations = this.#expectations;
+    setImmediate(() => {
+      if (!this.#open || this.#expectations !== expectations) return;
+      this.#fail(new TimedOut(`the daemon has sent nothing for ${Math.round(limit)} ms`));
+    });
+  }
+
+  #fail(error: unknown): void {
+    this.close();
+    this.#end()?.reject(error);
+  }
+
+  #end(): OpenExchange | undefined {
+    const open = this.#open;
+    this.#open = undefined;
+    open?.stopListening();
+    return open;
   }
 }
 

@@ -7,6 +7,8 @@ import {at, type Deferred, deferred, inForeground, now, onAbort, pauses, within}
 
 // The daemon sends a message at least every 10 s.
 const SILENCE_MAX = 15_000;
+// An idle program should rarely wake up. `stale` itself does not depend on this timer.
+const STALE_TICK = 5000;
 
 export interface MirrorOptions {
   /** After how many milliseconds without a daemon or a leader it is stale. Default: 10000. */
@@ -30,7 +32,7 @@ export class Mirror implements AsyncIterable<MirrorState> {
   readonly #daemon: Daemon;
   readonly #prefix: string;
   readonly #staleAfter: number;
-  readonly #values = new Map<string, KeyRecord>();
+  #values = new Map<string, KeyRecord>();
   #revision = 0;
   /** Where the watch continues. Without a position, it begins with a snapshot. */
   #position: {from: number; epoch: number} | undefined;
@@ -122,6 +124,21 @@ export class Mirror implements AsyncIterable<MirrorState> {
     return this.#unconfirmedFrom + this.#staleAfter;
   }
 
+  #startStaleTimer(): void {
+    this.#cancelStaleTimer?.();
+    this.#cancelStaleTimer = at(
+      () => this.#staleAt(),
+      () => this.#notify([]),
+      STALE_TICK,
+    );
+  }
+
+  #noteInterruption(): void {
+    if (this.#unconfirmedFrom <= now()) return;
+    this.#unconfirmedFrom = now();
+    this.#startStaleTimer();
+  }
+
   async #follow(): Promise<void> {
     const {signal} = this.#closed;
     const giveUp = now() + this.#daemon.retryFor;
@@ -148,7 +165,7 @@ export class Mirror implements AsyncIterable<MirrorState> {
       }
 
       this.#snapshot = new Map();
-      this.#unconfirmedFrom = Math.min(this.#unconfirmedFrom, now());
+      this.#noteInterruption();
       await within(pause.next().value, signal);
     }
     this.#cancelStaleTimer?.();
@@ -167,7 +184,7 @@ export class Mirror implements AsyncIterable<MirrorState> {
     if (message.type === 'resync') {
       this.#position = undefined;
       this.#snapshot = new Map();
-      this.#unconfirmedFrom = Math.min(this.#unconfirmedFrom, now());
+      this.#noteInterruption();
     } else if (message.type === 'snapshot') {
       for (const document of list(message, 'keys')) {
         const record = new KeyRecord(document, integer(document, 'mod_revision'));
@@ -188,6 +205,20 @@ export class Mirror implements AsyncIterable<MirrorState> {
   }
 
   #installSnapshot(revision: number, epoch: number): void {
+    if (!this.#hasState) this.#values = this.#snapshot;
+    const changed = this.#hasState ? this.#mergeSnapshot() : [];
+
+    this.#snapshot = new Map();
+    this.#position = {from: revision + 1, epoch};
+    this.#revision = revision;
+    this.#hasState = true;
+    this.#unconfirmedFrom = now() + SILENCE_MAX;
+    this.#startStaleTimer();
+    this.#notify(changed);
+  }
+
+  /** Keeps the map that the program may refer to. Returns the keys that have changed. */
+  #mergeSnapshot(): string[] {
     const changed = [...this.#values.keys()].filter(key => !this.#snapshot.has(key));
     for (const key of changed) this.#values.delete(key);
     for (const [key, record] of this.#snapshot) {
@@ -197,18 +228,7 @@ export class Mirror implements AsyncIterable<MirrorState> {
       this.#values.set(key, record);
       changed.push(key);
     }
-
-    this.#snapshot = new Map();
-    this.#position = {from: revision + 1, epoch};
-    this.#revision = revision;
-    this.#hasState = true;
-    this.#unconfirmedFrom = now() + SILENCE_MAX;
-    this.#cancelStaleTimer?.();
-    this.#cancelStaleTimer = at(
-      () => this.#staleAt(),
-      () => this.#notify([]),
-    );
-    this.#notify(changed);
+    return changed;
   }
 
   #applyChanges(revision: number, events: Json[]): void {

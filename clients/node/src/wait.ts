@@ -7,8 +7,8 @@ import {uptime} from 'node:os';
 import {performance} from 'node:perf_hooks';
 import {clearTimeout, setInterval, setTimeout} from 'node:timers';
 
-// Timers stand still while the host is suspended, so a long one reads the clock this often.
-const TICK = 250;
+/** Node would fire a longer timer at once. */
+export const TIMER_MAX = 2 ** 31 - 1;
 
 let bootOffset = -Infinity;
 
@@ -23,15 +23,18 @@ export function now(): number {
 
 /** Calls a function after a time that need not count a suspend. Returns how to cancel it. */
 export function after(milliseconds: number, action: () => void): () => void {
-  // Node would fire a longer timer at once.
-  const timer = setTimeout(action, Math.min(Math.max(milliseconds, 1), 2 ** 31 - 1)).unref();
+  const timer = setTimeout(action, Math.min(Math.max(milliseconds, 1), TIMER_MAX)).unref();
   return () => clearTimeout(timer);
 }
 
-/** Calls a function when `now()` reaches a deadline that may move. Returns how to cancel it. */
-export function at(deadline: () => number, action: () => void): () => void {
+/**
+ * Calls a function when `now()` reaches a deadline that may move. Returns how to cancel it.
+ *
+ * Timers stand still while the host is suspended, so it reads the clock at every `tick`.
+ */
+export function at(deadline: () => number, action: () => void, tick = 250): () => void {
   const arm = (): (() => void) =>
-    after(Math.min(deadline() - now(), TICK), () => {
+    after(Math.min(deadline() - now(), tick), () => {
       if (now() >= deadline()) action();
       else cancel = arm();
     });
@@ -92,7 +95,7 @@ export function deferred<T>(): Deferred<T> {
   return {promise, resolve: settlers.resolve, reject: settlers.reject};
 }
 
-const anchor = setInterval(() => {}, 2 ** 31 - 1).unref();
+const anchor = setInterval(() => {}, TIMER_MAX).unref();
 let foregroundCalls = 0;
 
 /** Keeps the process running until the promise settles. */
