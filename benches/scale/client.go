@@ -60,11 +60,11 @@ func call(method string, arguments []any) any {
 	case "mirror":
 		mirror = must(client.Mirror(ctx, text(0), quorumd.MirrorOptions{}))
 		state = mirror.State()
-		return state.Values
+		return state.Values()
 	case "next_mirrored":
 		<-state.Changed()
 		state = mirror.State()
-		return state.Values[text(0)]
+		return state.Get(text(0))
 	case "lock":
 		return lock(text(0), 1)
 	case "lead":

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"reflect"
 	"sync"
 	"time"
 )
@@ -18,14 +19,13 @@ type MirrorOptions struct {
 	StaleAfter time.Duration
 }
 
-// A State has all keys below a prefix, as they were at one revision.
+// A State has all keys below a prefix, as they were at one revision. It never changes.
 type State struct {
-	// Values has the whole keys, including the prefix. Readers share it, so do not modify it.
-	Values   map[string]string
 	Revision uint64
 	// Stale is true if the cluster may have newer values, which the mirror cannot get.
 	Stale bool
 
+	table   *table
 	changed chan struct{}
 }
 
@@ -40,12 +40,10 @@ type Mirror struct {
 	client     *Client
 	staleAfter time.Duration
 
-	mutex sync.Mutex
-	state State
-	// isShared is true if a reader has state.Values, so that the next change must copy them.
-	isShared bool
-	staleAt  time.Duration
-	timer    *time.Timer
+	mutex   sync.Mutex
+	state   State
+	staleAt time.Duration
+	timer   *time.Timer
 	// interruption is why the last watch has ended, until the next one has its snapshot.
 	interruption error
 }
@@ -84,7 +82,6 @@ func (m *Mirror) State() State {
 	defer m.mutex.Unlock()
 
 	m.checkClock()
-	m.isShared = true
 	return m.state
 }
 
@@ -115,18 +112,19 @@ func (m *Mirror) follow(ctx context.Context, prefix string, reporter *reporter) 
 		r.query.Set("initial", "true")
 		r.query.Set("require_leader", "true")
 
-		snapshot := map[string]string{}
+		var snapshot []record
+		isSynced := false
 		err := m.client.stream(ctx, r, silenceMax, func(next *message) time.Duration {
 			switch {
 			case next.Type == "resync":
-				snapshot = map[string]string{}
-			case snapshot == nil:
+				snapshot, isSynced = nil, false
+			case isSynced:
 				m.apply(next)
 			case next.Type == "snapshot":
-				applyTo(snapshot, next.Keys)
+				snapshot = append(snapshot, next.Keys...)
 			case next.Type == "synced":
-				m.replace(snapshot, next.Revision)
-				snapshot, isLoaded, pauses = nil, true, backoff{}
+				m.replace(table{}.with(snapshot), next.Revision)
+				snapshot, isSynced, isLoaded, pauses = nil, true, true, backoff{}
 			}
 			return silenceMax
 		})
@@ -145,27 +143,13 @@ func (m *Mirror) follow(ctx context.Context, prefix string, reporter *reporter) 
 	}
 }
 
-func applyTo(values map[string]string, records []record) {
-	for _, record := range records {
-		if record.Type == "delete" {
-			delete(values, record.key())
-		} else {
-			values[record.key()] = record.value()
-		}
-	}
-}
-
-func (m *Mirror) replace(values map[string]string, revision uint64) {
+func (m *Mirror) replace(values *table, revision uint64) {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
 
-	isSame := !m.state.Stale && len(values) == len(m.state.Values)
-	for key, value := range values {
-		old, exists := m.state.Values[key]
-		isSame = isSame && exists && old == value
-	}
-	m.state.Values, m.state.Revision, m.state.Stale = values, revision, false
-	m.isShared, m.interruption = false, nil
+	isSame := !m.state.Stale && reflect.DeepEqual(values, m.state.table)
+	m.state.table, m.state.Revision, m.state.Stale = values, revision, false
+	m.interruption = nil
 	m.staleIn(silenceMax + m.staleAfter)
 	if !isSame {
 		m.announce()
@@ -177,16 +161,8 @@ func (m *Mirror) apply(next *message) {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
 
-	if len(next.Events) > 0 && m.isShared {
-		values := make(map[string]string, len(m.state.Values))
-		for key, value := range m.state.Values {
-			values[key] = value
-		}
-		m.state.Values, m.isShared = values, false
-	}
 	if len(next.Events) > 0 {
-		applyTo(m.state.Values, next.Events)
-		m.state.Revision = next.Revision
+		m.state.table, m.state.Revision = m.state.table.with(next.Events), next.Revision
 	}
 	if len(next.Events) > 0 || m.state.Stale {
 		m.state.Stale = false

@@ -24,7 +24,7 @@ func (s *scene) mirror(options MirrorOptions) (*Mirror, context.CancelFunc) {
 }
 
 func (s *scene) has(state State, key, value string) bool {
-	return reflect.DeepEqual(state.Values, map[string]string{s.name + key: value})
+	return reflect.DeepEqual(state.Values(), map[string]string{s.name + key: value})
 }
 
 func TestMirrorReportsChangesAndLeavesOldStatesAlone(t *testing.T) {
@@ -41,8 +41,11 @@ func TestMirrorReportsChangesAndLeavesOldStatesAlone(t *testing.T) {
 		third := mirror.State()
 
 		s.check("the first state is unchanged", s.has(first, "a", "1") && !first.Stale)
-		s.check("the second has both keys", len(second.Values) == 2)
+		s.check("the second has both keys", len(second.Values()) == 2)
 		s.check("the third is new", s.has(third, "\xff", "\xfe") && third.Revision > second.Revision)
+
+		_, exists := third.Lookup(s.name + "a")
+		s.check("single keys are found", !exists && second.Get(s.name+"a") == "1")
 
 		cancel()
 		receive(s, third.Changed())
