@@ -13,6 +13,7 @@ pub mod once;
 mod outdated_tokens;
 mod pause_names;
 pub mod process_bound;
+mod renewed;
 pub mod running;
 pub mod rust_client;
 pub mod service_reports;

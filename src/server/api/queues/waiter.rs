@@ -291,24 +291,19 @@ async fn enter(
 
     let requested_at = Instant::now();
     let wait = request.wait.map(|wait| wait.0);
-    let acquire = Acquire {
-        queue: request.queue.clone(),
-        holder,
-        slots: request.slots,
-        mode: request.mode,
-        value: request.value,
-        wait_policy: match wait {
-            Some(wait) if wait.is_zero() => WaitPolicy::Try,
-            _ => WaitPolicy::Wait,
-        },
+    let wait_policy = match wait {
+        Some(wait) if wait.is_zero() => WaitPolicy::Try,
+        _ => WaitPolicy::Wait,
     };
+    let QueueRequest { queue, slots, mode, value, .. } = request;
+    let acquire = Acquire { queue: queue.clone(), holder, slots, mode, value, wait_policy };
     let Entered { lease, token, revision, guard } =
         submit(context, &requester.since(started), &permit, acquire, tenure).await?;
 
     let waiter = Waiter {
-        queue: request.queue,
+        queue,
         lease,
-        mode: request.mode,
+        mode,
         token,
         deadline: wait.map(|wait| Clock.instant() + Span::from_duration(wait)),
         reporting: if is_stream { Reporting::Stream } else { Reporting::Once },
@@ -321,7 +316,7 @@ async fn enter(
         context: context.clone(),
         permit,
         waiter,
-        slots: request.slots,
+        slots,
         requested_at,
         timeout: head.timeout,
         process,
