@@ -1,18 +1,25 @@
 //! Requesting a lock or joining an election, and waiting in its queue.
 
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::call::{Call, Client, message};
+use super::background::Background;
+use super::call::{Call, Client, IdempotencyKey, WriteOptions, message};
 use super::clock::BootInstant;
 use super::connection::Lines;
+use super::entry_request::EntryRequest;
 use super::error::Error;
+use super::fence::Fence;
 use super::hold::{Hold, StopCause};
 use super::messages::{
-    AcquireRequest, CampaignRequest, Code, DurationText, HexId, Mode, Place, PlaceMessage, Remark,
+    AcquireRequest, Bind, CampaignRequest, Code, DurationText, GrantLeaseRequest, HexId, Mode,
+    Place, PlaceMessage, Remark,
 };
 use super::own_lease::{LEAVE_WITHIN, Lease, OwnLease};
 
@@ -23,7 +30,11 @@ const CONFIRM_PAUSE: Duration = Duration::from_millis(50);
 /// When the daemon stops responding while a caller waits, the client reconnects for this long.
 const RESUME_WITHIN: Duration = Duration::from_secs(30);
 /// Pause before each attempt to reconnect.
-const RESUME_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RESUME_PAUSE: Duration = Duration::from_millis(100);
+/// The age from which the `wait` of a request is corrected by another request.
+const OUTDATED_AFTER: Duration = Duration::from_secs(1);
+/// The TTL of a lease, unless the caller sets another one. It is also the daemon's default.
+const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 /// Options for acquiring a lock.
 #[derive(Clone, Debug, Default)]
@@ -39,7 +50,7 @@ pub struct AcquireOptions {
     /// Free text for people.
     pub info: Option<String>,
     /// True: the lock stays taken for `ttl` after this process ends or calls `exec`. False: it is
-    /// released at once, except behind an agent.
+    /// released at once, which behind an agent needs [`Client::with_pid`].
     pub outlives_process: bool,
 }
 
@@ -81,17 +92,46 @@ pub struct Acquiring {
     wanted: Wanted,
     /// When the caller began to wait.
     since: Instant,
-    /// The lease of the queue entry. `None` after the lease has ended, and once the lock is
-    /// acquired.
-    lease: Option<OwnLease>,
+    /// True if a lease that this process renews is created together with its queue entry. A
+    /// supervisor needs its lease before it enters the queue.
+    enters_at_once: bool,
+    /// Present if even the first request is repeated, with its key, until this waiter is dropped.
+    persistence: Option<Arc<()>>,
+    granting: Background<(OwnLease, Option<Lines>)>,
+    /// `None` after the lease has ended, and once the lock is acquired.
+    entry: Option<Entry>,
     /// The newest epoch that the client knew when the lease was granted.
     lease_epoch: u64,
-    /// The request for the queue entry, and the daemon's messages. `None` after the connection
-    /// broke.
-    place: Option<(Call, Lines)>,
+    outage: Option<Outage>,
     /// The error with which the daemon refused the last attempt to enter the queue, if any.
     refusal: Option<Error>,
     is_held: bool,
+}
+
+/// A lease, and all that is known about its queue entry. No progress is kept in a future of
+/// [`Acquiring::next`], which may be dropped.
+struct Entry {
+    lease: OwnLease,
+    /// Makes progress only while a caller waits.
+    renewals: Pin<Box<dyn Future<Output = Infallible> + Send + Sync>>,
+    /// True if the lease was created with the queue entry, which then outlasts any stream.
+    outlasts_streams: bool,
+    /// True if the sidecar ends the queue entry when this process exits.
+    is_watched: bool,
+    connecting: Background<Lines>,
+    /// The daemon's messages. `None` after the connection broke.
+    lines: Option<Lines>,
+    /// The token of a grant whose lease is not confirmed yet.
+    token: Option<u64>,
+    confirming: Background<BootInstant>,
+}
+
+/// The times of the attempts to request the queue entry again.
+#[derive(Clone, Copy)]
+struct Outage {
+    since: Instant,
+    patience: Duration,
+    next_attempt: Instant,
 }
 
 enum Wanted {
@@ -102,6 +142,8 @@ enum Wanted {
 impl Client {
     /// Waits for a lock, and holds it until the guard is dropped. Fails with [`Code::LockHeld`]
     /// when the wait times out.
+    ///
+    /// Dropping this future leaves the queue. In a loop around `select!`, use [`Client::acquire`].
     pub async fn lock(
         &self,
         name: impl AsRef<[u8]>,
@@ -111,6 +153,8 @@ impl Client {
     }
 
     /// Waits to be elected, and leads until the guard is dropped.
+    ///
+    /// Dropping this future leaves the queue. In a loop around `select!`, use [`Client::campaign`].
     pub async fn lead(
         &self,
         name: impl AsRef<[u8]>,
@@ -166,15 +210,33 @@ impl Acquiring {
             name: Bytes::copy_from_slice(name),
             wanted,
             since: Instant::now(),
-            lease: None,
+            enters_at_once: false,
+            persistence: None,
+            granting: Background::new(),
+            entry: None,
             lease_epoch: 0,
-            place: None,
+            outage: None,
             refusal: None,
             is_held: false,
         }
     }
 
+    /// Returns a waiter that enters the queue in [`next`](Self::next), and outlasts any outage.
+    pub(super) fn persistent(client: &Client, name: &[u8], options: &AcquireOptions) -> Self {
+        let mut waiter = Self::for_lock(client, name, options);
+        (waiter.enters_at_once, waiter.persistence) = (true, Some(Arc::default()));
+        waiter.outage = Some(waiter.new_outage(Duration::ZERO));
+        waiter
+    }
+
+    fn new_outage(&self, pause: Duration) -> Outage {
+        let (now, left) = (Instant::now(), self.wait_left().unwrap_or(RESUME_WITHIN));
+        let patience = Duration::from_secs(left.as_secs().saturating_add(1)).min(RESUME_WITHIN);
+        Outage { since: now, patience, next_attempt: now + pause }
+    }
+
     async fn entered(mut self) -> Result<Self, Error> {
+        self.enters_at_once = true;
         self.enter().await.map(|()| self)
     }
 
@@ -190,17 +252,10 @@ impl Acquiring {
             });
         }
         loop {
-            let (Some(own), Some(_)) = (&self.lease, &self.place) else {
-                let left = self.wait_left().unwrap_or(RESUME_WITHIN);
-                let waited =
-                    Duration::from_secs(left.as_secs().saturating_add(1)).min(RESUME_WITHIN);
-                timeout(waited, self.resend()).await.map_err(|_| Error::TimedOut { waited })??;
-                continue;
-            };
-            let lease = own.lease().clone();
-            let turn = tokio::select! {
-                turn = self.read() => turn?,
-                never = lease.keep_alive() => match never {},
+            let turn = match &self.entry {
+                Some(Entry { token: Some(token), .. }) => self.begin(*token).await?.map(Turn::Held),
+                Some(Entry { lines: Some(_), .. }) => self.read().await?,
+                _ => self.resend().await.map(|()| None)?,
             };
             if let Some(turn) = turn {
                 return Ok(turn);
@@ -227,7 +282,7 @@ impl Acquiring {
     /// `cause` is for the history, in case this waiter has just become the holder.
     #[doc(hidden)]
     pub async fn leave_for(self, cause: Option<&StopCause>) {
-        if let Some(lease) = self.lease {
+        if let Some(Entry { lease, .. }) = self.entry {
             // After a failure, the revocation continues in the background.
             let _ = timeout(LEAVE_WITHIN, lease.revoke(cause)).await;
         }
@@ -243,20 +298,40 @@ impl Acquiring {
     /// Returns the lease for the queue entry, after granting one if there is none.
     #[doc(hidden)]
     pub async fn lease(&mut self) -> Result<HexId, Error> {
-        if let Some(own) = &self.lease {
-            return Ok(own.lease().id);
+        if let Some(entry) = &self.entry {
+            return Ok(entry.lease.lease().id);
         }
-        let (Wanted::Election(CampaignOptions { ttl, info, outlives_process, .. })
-        | Wanted::Lock(AcquireOptions { ttl, info, outlives_process, .. })) = &self.wanted;
-        let own = OwnLease::grant(&self.client, *ttl, info.clone(), *outlives_process).await?;
+        let (Wanted::Election(CampaignOptions { ttl, info, .. })
+        | Wanted::Lock(AcquireOptions { ttl, info, .. })) = &self.wanted;
+        let (ttl, info) = (*ttl, info.clone());
+        let entry = self.enters_at_once.then(|| self.entry_request(ttl)).transpose()?;
+        let request = GrantLeaseRequest { ttl: ttl.map(DurationText), info, ..Default::default() };
+        let grant = OwnLease::grant(self.client.clone(), request, self.outlives_process(), entry);
+        let (lease, lines) = self.granting.run(grant).await?;
+
         self.lease_epoch = self.client.newest_epoch().epoch;
-        Ok(self.lease.insert(own).lease().id)
+        let id = lease.lease().id;
+        self.entry = Some(Entry {
+            renewals: Box::pin(lease.lease().clone().keep_alive()),
+            lease,
+            outlasts_streams: lines.is_some(),
+            is_watched: lines.as_ref().is_some_and(|lines| lines.watches_pid),
+            connecting: Background::new(),
+            lines,
+            token: None,
+            confirming: Background::new(),
+        });
+        Ok(id)
+    }
+
+    fn entry(&mut self) -> &mut Entry {
+        self.entry.as_mut().expect("a lease was granted")
     }
 
     /// Renews the lease that [`lease`](Self::lease) has returned. Returns its TTL and its deadline.
     #[doc(hidden)]
     pub async fn renew(&self) -> Result<(Duration, BootInstant), Error> {
-        let lease = self.lease.as_ref().expect("a lease was granted").lease();
+        let lease = self.entry.as_ref().expect("a lease was granted").lease.lease();
         Ok((lease.ttl, lease.confirm().await?))
     }
 
@@ -264,6 +339,9 @@ impl Acquiring {
     #[doc(hidden)]
     pub async fn enter(&mut self) -> Result<(), Error> {
         self.lease().await?;
+        if self.entry().lines.is_some() {
+            return Ok(());
+        }
         self.since = Instant::now();
         match self.send().await {
             Err(error) if !self.is_overdue() && error.code() != Some(Code::TooManyRequests) => {
@@ -276,83 +354,128 @@ impl Acquiring {
     /// Requests the queue entry. With the same lease, the caller gets the same entry as before,
     /// unless the daemon has withdrawn a waiter's entry after a disconnect or before a stop.
     async fn send(&mut self) -> Result<(), Error> {
-        let wait = self.wait_left().map(DurationText);
-        let lease = Some(self.lease().await?);
-        let call = match &self.wanted {
-            Wanted::Election(options) => {
-                let value = options.value.clone();
-                let request = CampaignRequest { value, lease, wait, ..CampaignRequest::default() };
-                Call::new(Method::POST, "/v1/elections/").name(&self.name).json(&request)?
-            }
-            Wanted::Lock(options) => {
-                let request = AcquireRequest {
-                    lease,
-                    wait,
-                    slots: options.slots,
-                    mode: (options.mode == Mode::Shared).then_some(Mode::Shared),
-                    info: options.info.clone(),
-                    ..AcquireRequest::default()
-                };
-                Call::new(Method::POST, "/v1/locks/").name(&self.name).json(&request)?
-            }
-        };
-
-        let lines = self.client.stream(&call).await?;
-        self.place = Some((call, lines));
+        self.lease().await?;
+        // The first request keeps its body, so after an outage its `wait` is too long.
+        if self.wait_left().is_some() && self.since.elapsed() > OUTDATED_AFTER {
+            self.entry().lines = None;
+        }
+        if self.entry().lines.is_none() {
+            let (client, call) = (self.client.clone(), self.repetition()?);
+            let request = async move { client.stream(&call).await };
+            self.entry().lines = Some(self.entry().connecting.run(request).await?);
+        }
         self.refusal = None;
         Ok(())
     }
 
-    async fn resend(&mut self) -> Result<(), Error> {
-        loop {
-            sleep(RESUME_PAUSE).await;
-            match self.send().await {
-                Ok(()) => return Ok(()),
-                Err(error) => self.recover(error)?,
+    fn entry_request(&self, ttl: Option<Duration>) -> Result<EntryRequest, Error> {
+        let ttl = ttl.unwrap_or(TTL_DEFAULT);
+        let names_pid = self.client.sends_pid && !self.outlives_process();
+        let idempotency_key = Some(IdempotencyKey::random());
+        let call = self.call(None, Some(ttl))?.query_some("pid", names_pid.then_some("self"));
+        let call = call.write(&WriteOptions { idempotency_key, ..WriteOptions::default() });
+        let persistence = self.persistence.as_ref().map(Arc::downgrade).unwrap_or_default();
+        Ok(EntryRequest { call, ttl, persistence })
+    }
+
+    /// Returns the request for the queue entry under its existing lease.
+    fn repetition(&mut self) -> Result<Call, Error> {
+        let lease = self.entry().lease.lease().id;
+        // A restarted sidecar must learn `pid` again. An agent that has ignored it may be of 0.8.0,
+        // and would pass it to a member that refuses it.
+        let pid = self.entry().is_watched.then_some("self");
+        Ok(self.call(Some(lease), None)?.query_some("pid", pid))
+    }
+
+    /// Returns the request for a queue entry: under `lease`, or else under a new one with `ttl`.
+    fn call(&self, lease: Option<HexId>, ttl: Option<Duration>) -> Result<Call, Error> {
+        let (wait, ttl) = (self.wait_left().map(DurationText), ttl.map(DurationText));
+        let bind = lease.is_none().then_some(Bind::None);
+        match &self.wanted {
+            Wanted::Election(options) => {
+                let value = options.value.clone();
+                let info = options.info.clone().filter(|_| lease.is_none());
+                let request = CampaignRequest { value, lease, ttl, bind, pid: None, wait, info };
+                Call::new(Method::POST, "/v1/elections/").name(&self.name).json(&request)
+            }
+            Wanted::Lock(options) => {
+                let request = AcquireRequest {
+                    lease,
+                    ttl,
+                    bind,
+                    pid: None,
+                    wait,
+                    slots: options.slots,
+                    mode: (options.mode == Mode::Shared).then_some(Mode::Shared),
+                    info: options.info.clone(),
+                };
+                Call::new(Method::POST, "/v1/locks/").name(&self.name).json(&request)
             }
         }
+    }
+
+    /// Makes one attempt to request the queue entry again.
+    async fn resend(&mut self) -> Result<(), Error> {
+        let outage = self.outage.unwrap_or_else(|| self.new_outage(RESUME_PAUSE));
+        self.outage = Some(outage);
+
+        let attempt = async {
+            sleep_until(outage.next_attempt).await;
+            self.send().await
+        };
+        let sent = timeout_at(outage.since + outage.patience, attempt).await;
+        self.outage = None;
+        if let Err(error) = sent.map_err(|_| Error::TimedOut { waited: outage.patience })? {
+            self.recover(error)?;
+            self.outage = Some(Outage { next_attempt: Instant::now() + RESUME_PAUSE, ..outage });
+        }
+        Ok(())
     }
 
     /// Discards the state that an error has invalidated. Returns the error if a retry cannot help.
     fn recover(&mut self, error: Error) -> Result<(), Error> {
         match error.code() {
-            Some(Code::LeaseNotFound) => (self.lease, self.place) = (None, None),
+            Some(Code::LeaseNotFound) => self.entry = None,
             code if error.is_transient() => {
-                (self.place, self.refusal) = (None, code.map(|_| error))
+                self.refusal = code.map(|_| error);
+                if let Some(entry) = &mut self.entry {
+                    entry.lines = None;
+                }
             }
             _ => return Err(error),
         }
         Ok(())
     }
 
-    /// Reads messages until the next turn. Returns `None` if the queue entry must be requested
-    /// again.
+    /// Reads one message. Returns a turn if it is a new position.
     async fn read(&mut self) -> Result<Option<Turn>, Error> {
-        while let Some((_, lines)) = &mut self.place {
-            match lines.next_different().await {
-                Ok(Some(line)) => match message(&line)? {
-                    PlaceMessage::Waiting { position, holders, holder_count, .. } => {
-                        let holder_count = holder_count.unwrap_or(holders.len() as u64);
-                        return Ok(Some(Turn::Waiting { position, holders, holder_count }));
-                    }
-                    PlaceMessage::Held { token, .. }
-                    | PlaceMessage::Leader { token, .. }
-                    | PlaceMessage::AtRisk { token, .. } => match self.begin(token).await {
-                        Ok(hold) => return Ok(hold.map(Turn::Held)),
-                        Err(error) if self.is_overdue() => return Err(error),
-                        Err(error) => self.recover(error)?,
-                    },
-                    PlaceMessage::Error(problem) => self.recover(Error::Problem(problem.into()))?,
-                    PlaceMessage::Lost { reason } if Remark::read(&reason) == Remark::Released => {
-                        let detail = format!("the queue entry was lost: {reason}");
-                        return Err(Error::Broken { detail });
-                    }
-                    PlaceMessage::Lost { .. } => (self.lease, self.place) = (None, None),
-                    PlaceMessage::Unknown => {}
-                },
-                Ok(None) => self.place = None,
-                Err(error) => self.recover(error)?,
-            }
+        let entry = self.entry();
+        let lines = entry.lines.as_mut().expect("`next` has just checked this");
+        let read = tokio::select! {
+            read = lines.next_different() => read,
+            never = &mut entry.renewals => match never {},
+        };
+        match read {
+            Ok(Some(line)) => match message(&line)? {
+                PlaceMessage::Waiting { position, holders, holder_count, .. } => {
+                    let holder_count = holder_count.unwrap_or(holders.len() as u64);
+                    return Ok(Some(Turn::Waiting { position, holders, holder_count }));
+                }
+                PlaceMessage::Held { token, .. }
+                | PlaceMessage::Leader { token, .. }
+                | PlaceMessage::AtRisk { token, .. } => entry.token = Some(token),
+                PlaceMessage::Error(problem) => self.recover(Error::Problem(problem.into()))?,
+                PlaceMessage::Lost { reason } if Remark::read(&reason) == Remark::Released => {
+                    let detail = format!("the queue entry was lost: {reason}");
+                    return Err(Error::Broken { detail });
+                }
+                // The next request shows whether the lease has ended.
+                PlaceMessage::Lost { .. } if entry.outlasts_streams => entry.lines = None,
+                PlaceMessage::Lost { .. } => self.entry = None,
+                PlaceMessage::Unknown => {}
+            },
+            Ok(None) => entry.lines = None,
+            Err(error) => self.recover(error)?,
         }
         Ok(None)
     }
@@ -372,7 +495,7 @@ impl Acquiring {
         outlives_process
     }
 
-    /// Waits until the lock or the election is held.
+    /// Waits until the lock or the election is held. Dropping this future leaves the queue.
     pub async fn held(mut self) -> Result<Hold, Error> {
         loop {
             if let Turn::Held(hold) = self.next().await? {
@@ -382,22 +505,40 @@ impl Acquiring {
     }
 
     /// Creates the `Hold`. The message with the token may have waited in a buffer for any length of
-    /// time, so this requests the lease deadline again. Returns `None` if a supervisor must queue
-    /// again for a new token.
+    /// time, so this requests the lease deadline again. Returns `None` if the wait goes on.
     async fn begin(&mut self, token: u64) -> Result<Option<Hold>, Error> {
-        // If this future is dropped, the next call repeats the request and gets the token again.
-        let place = self.place.take();
-        let lease = self.lease.as_ref().expect("`next` has just checked this").lease();
-        let confirmed = timeout(CONFIRM_WITHIN, first_confirmation(lease)).await;
-        let valid_until = confirmed.map_err(|_| Error::TimedOut { waited: CONFIRM_WITHIN })??;
-        let lease = self.lease.take().expect("it was there a moment ago");
+        let entry = self.entry();
+        let lease = entry.lease.lease().clone();
+        let (ttl, may_be_old) = (lease.ttl, entry.confirming.is_pending());
+        let confirmation = async move {
+            let confirmed = timeout(CONFIRM_WITHIN, first_confirmation(&lease)).await;
+            confirmed.map_err(|_| Error::TimedOut { waited: CONFIRM_WITHIN })?
+        };
+        let valid_until = match entry.confirming.run(confirmation).await {
+            Ok(until) if may_be_old && until.remaining() < ttl / 2 => return Ok(None),
+            Ok(until) => until,
+            Err(error) => {
+                (entry.token, entry.lines) = (None, None);
+                if self.is_overdue() {
+                    return Err(error);
+                }
+                return self.recover(error).map(|()| None);
+            }
+        };
+
+        let call = self.repetition()?;
+        let Entry { lease, lines, .. } = self.entry.take().expect("it was there a moment ago");
         if self.outlives_process() && self.precedes_jump(token) {
             return Ok(None);
         }
 
         self.is_held = true;
-        let (client, name) = (self.client.clone(), self.name.clone());
-        Ok(Some(Hold::follow(client, name, token, lease, valid_until, place)))
+        let fence = match self.wanted {
+            Wanted::Election(_) => Fence::election(&self.name, token),
+            Wanted::Lock(_) => Fence::lock(&self.name, token),
+        };
+        let place = lines.map(|lines| (call, lines));
+        Ok(Some(Hold::follow(self.client.clone(), fence, lease, valid_until, place)))
     }
 }
 

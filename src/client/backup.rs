@@ -31,7 +31,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Returns the next bytes, or `None` at the end.
+    /// Returns the next bytes, or `None` at the end. This future may be dropped at any time.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         self.response.chunk().await
     }

@@ -9,7 +9,9 @@ use tokio::time::timeout;
 use super::call::{Call, Client, WriteOptions, message};
 use super::connection::Lines;
 use super::error::Error;
-use super::messages::{BarrierLeaveAnswer, BarrierMessage, BarrierRequest, DurationText};
+use super::messages::{
+    BarrierLeaveAnswer, BarrierMessage, BarrierRequest, DurationText, GrantLeaseRequest,
+};
 use super::own_lease::{LEAVE_WITHIN, OwnLease};
 
 const PATH: &str = "/v1/barriers/";
@@ -56,7 +58,7 @@ pub struct BarrierWait {
 impl Client {
     /// Waits until `count` participants have arrived, and returns the token of this opening. Fails
     /// with [`Code::BarrierIncomplete`](crate::Code::BarrierIncomplete) when the wait times
-    /// out.
+    /// out. Dropping this future leaves the barrier.
     pub async fn wait_at_barrier(
         &self,
         name: impl AsRef<[u8]>,
@@ -93,7 +95,9 @@ impl Client {
             return Ok(BarrierWait { lines: lines?, lease: None, ending: None });
         }
 
-        let own = OwnLease::grant(self, options.ttl, options.info.clone(), false).await?;
+        let (ttl, info) = (request.ttl, request.info.clone());
+        let wanted = GrantLeaseRequest { ttl, info, ..GrantLeaseRequest::default() };
+        let (own, _) = OwnLease::grant(self.clone(), wanted, false, None).await?;
         let lease = Some(own.lease().id);
         let call = call.json(&BarrierRequest { lease, ttl: None, info: None, ..request })?;
         Ok(BarrierWait { lines: self.stream(&call).await?, lease: Some(own), ending: None })

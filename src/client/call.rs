@@ -40,7 +40,7 @@ const SCAN_GRACE: Duration = Duration::from_secs(30);
 pub struct Client {
     connections: Arc<Connections>,
     priority: Priority,
-    sends_pid: bool,
+    pub(super) sends_pid: bool,
     takes_over: bool,
     fence: Option<Arc<Fence>>,
     /// The error that replaces every response of an agent.
@@ -258,6 +258,11 @@ impl Call {
         Self { timeout: self.timeout.saturating_add(SCAN_GRACE), ..self }
     }
 
+    /// Returns how long the client waits for the response.
+    pub(super) fn response_within(&self) -> Duration {
+        self.timeout + RESPONSE_GRACE
+    }
+
     /// Returns this request with a time limit of at most `longest`.
     fn shortened(&self, longest: Duration) -> Self {
         let mut call = self.clone();
@@ -348,8 +353,9 @@ impl Client {
         Self { priority, ..self }
     }
 
-    /// Returns a client whose steps and timed locks also end when the calling process exits. If the
-    /// daemon cannot watch the process, they last their time, and their `watches_pid` is false.
+    /// Returns a client whose locks, steps and leaderships all end when this process exits, except
+    /// with `outlives_process`. If the daemon cannot watch the process, they last their time, and
+    /// `watches_pid` of a step or a timed lock is false.
     ///
     /// Use it only for fenced or idempotent work within one process: a dead process's last write
     /// can still arrive, and its children keep running.
@@ -444,7 +450,7 @@ impl Client {
     }
 
     async fn once(&self, call: &Call) -> Result<RawResponse, Error> {
-        let waited = call.timeout + RESPONSE_GRACE;
+        let waited = call.response_within();
         let response =
             tokio::time::timeout(waited, self.connections.send_request(call.request(self)?));
         let response = response.await.map_err(|_| Error::TimedOut { waited })??;
@@ -476,7 +482,7 @@ impl Client {
     /// Sends a request whose response is a stream of messages. The time limit applies only to the
     /// response headers.
     pub(super) async fn stream(&self, call: &Call) -> Result<Lines, Error> {
-        let waited = call.timeout + RESPONSE_GRACE;
+        let waited = call.response_within();
         let opening = async {
             let call = call.clone().header("accept", "application/x-ndjson");
             let (head, lines) = self.connections.open_stream(call.request(self)?).await?;

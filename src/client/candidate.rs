@@ -80,7 +80,8 @@ impl Candidate {
     ///
     /// Returns `None` if the step is refused, or if the daemon or its quorum is unavailable. An
     /// error means that repeating the request will not help. Earlier steps stay valid in all cases,
-    /// even if this future is dropped.
+    /// even if this future is dropped. A new call begins the wait anew, so pin this future before a
+    /// loop around `select!`.
     pub async fn step(&mut self, length: Duration, wait: Duration) -> Result<Option<Step>, Error> {
         self.step_with(whole_millis(length), None, wait).await
     }
@@ -151,7 +152,7 @@ impl Candidate {
         self.lead_with(Timing::with_ttl(grace, ttl)?, wait).await
     }
 
-    async fn lead_with(
+    pub(super) async fn lead_with(
         &mut self,
         timing: Timing,
         wait: Duration,
@@ -180,8 +181,15 @@ impl Candidate {
     /// Ends the current step and leaves the queue, so stop the work first. If this fails, the queue
     /// entry expires by itself.
     pub async fn leave(mut self) -> Result<LeaveAnswer, Error> {
+        self.hand_over().await
+    }
+
+    pub(super) async fn hand_over(&mut self) -> Result<LeaveAnswer, Error> {
         self.finish_renewals().await;
-        self.client.json(&self.call(Method::DELETE)).await
+        let call = self.call(Method::DELETE);
+        // With a new id, a `DELETE` that arrives late cannot end a later step.
+        self.random_id = u128::from_le_bytes(random_bytes());
+        self.client.json(&call).await
     }
 
     /// A renewal that arrived after the `DELETE` would join the queue again.

@@ -26,6 +26,8 @@ use super::error::Error;
 
 /// An agent adds this header to every response.
 const AGENT_HEADER: &str = "quorumd-agent";
+/// Says whether the exit of the process in `pid` ends the queue entry of a stream.
+const WATCHES_PID_HEADER: &str = "quorumd-watches-pid";
 /// Maximum number of idle connections that are kept for later requests.
 const IDLE_CONNECTIONS_MAX: usize = 8;
 /// Maximum idle time of a connection before its next request. The daemon closes connections after
@@ -174,6 +176,8 @@ impl Connections {
             buffer: BytesMut::new(),
             searched: 0,
             last: None,
+            peeked: None,
+            watches_pid: head.headers.get(WATCHES_PID_HEADER).is_some_and(|it| it == "true"),
             _connection: connection,
         };
         Ok((head, lines))
@@ -269,6 +273,8 @@ pub(super) struct Lines {
     searched: usize,
     /// What [`Lines::next_different`] returned last.
     last: Option<Bytes>,
+    peeked: Option<Bytes>,
+    pub(super) watches_pid: bool,
     _connection: Connection,
 }
 
@@ -277,7 +283,7 @@ impl Lines {
     /// future may be dropped at any time without losing data.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         loop {
-            if let Some(line) = self.pop_line() {
+            if let Some(line) = self.peeked.take().or_else(|| self.pop_line()) {
                 if line.is_empty() {
                     continue;
                 }
@@ -290,6 +296,12 @@ impl Lines {
             }
             self.buffer.extend_from_slice(&data);
         }
+    }
+
+    /// Like [`Lines::next`], but leaves the line for the next read.
+    pub(super) async fn peek(&mut self) -> Result<Option<Bytes>, Error> {
+        self.peeked = self.next().await?;
+        Ok(self.peeked.clone())
     }
 
     /// Like [`Lines::next`], but skips repetitions, which only keep a connection from being idle.

@@ -6,6 +6,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::hold::Loss;
 use super::messages::{Applied, Code, Problem};
 
 /// An error of a request. [`Error::applied`] states if a failed write was applied.
@@ -36,6 +37,9 @@ pub enum Error {
         /// The reason for the rejection.
         detail: String,
     },
+    /// The lock was lost during its work, so another holder may have run since then.
+    #[error("the lock was lost: {}", .0.reason())]
+    Lost(Loss),
     /// A timed lock had run out or was taken over before its release, so another holder may have
     /// run meanwhile.
     #[error("the work has outlasted its timed lock")]
@@ -71,7 +75,9 @@ impl Error {
     /// States if a write that failed with this error was applied. Ignore it for reads.
     pub fn applied(&self) -> Applied {
         match self {
-            Self::Connect { .. } | Self::Invalid { .. } | Self::Overrun => Applied::No,
+            Self::Connect { .. } | Self::Invalid { .. } | Self::Lost(_) | Self::Overrun => {
+                Applied::No
+            }
             Self::Broken { .. } | Self::TimedOut { .. } | Self::Unexpected { .. } => Applied::Maybe,
             Self::Problem(problem) => {
                 let unsaid = if problem.status == 504 { Applied::Maybe } else { Applied::No };
@@ -111,7 +117,7 @@ impl Error {
                     | Code::TooManyRequests
                     | Code::Unavailable
             ),
-            Self::Invalid { .. } | Self::Overrun | Self::Unexpected { .. } => false,
+            Self::Invalid { .. } | Self::Lost(_) | Self::Overrun | Self::Unexpected { .. } => false,
         }
     }
 

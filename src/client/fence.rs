@@ -9,8 +9,8 @@ use super::call::Call;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     parameter: &'static str,
-    name: Bytes,
-    token: u64,
+    pub(super) name: Bytes,
+    pub(super) token: u64,
 }
 
 impl Fence {
@@ -22,6 +22,10 @@ impl Fence {
     /// Returns the condition that `token` leads this election.
     pub fn election(name: impl AsRef<[u8]>, token: u64) -> Self {
         Self { parameter: "election", name: Bytes::copy_from_slice(name.as_ref()), token }
+    }
+
+    pub(super) fn is_election(&self) -> bool {
+        self.parameter == "election"
     }
 }
 

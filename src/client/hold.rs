@@ -16,6 +16,7 @@ use super::call::{Call, Client, WriteOptions, message};
 use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
+use super::fence::Fence;
 use super::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, Remark, RevokeAnswer};
 use super::own_lease::{Lease, LeaseKind, OwnLease};
 
@@ -36,6 +37,10 @@ pub enum Loss {
 }
 
 impl Loss {
+    pub(super) fn lease_ended() -> Self {
+        Self::Reported { reason: "its lease has ended".to_owned() }
+    }
+
     /// Returns the reason as text.
     pub fn reason(&self) -> &str {
         match self {
@@ -85,6 +90,8 @@ pub struct StopCause {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HoldNote {
     name: KeyName,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_election: bool,
     token: u64,
     lease: HexId,
     ttl_ms: u64,
@@ -114,13 +121,13 @@ impl HoldNote {
 /// The daemon misses an `exec` that happens during its restart, and the lock then lasts as long as
 /// the process. A lock with `outlives_process` always expires after its TTL.
 ///
-/// Behind an agent, a task of the runtime renews the lease. A process that ends or is paused
-/// without a release then loses the lock after its TTL.
+/// Behind an agent, a task of the runtime renews the lease. A process that is paused then loses the
+/// lock after its TTL. So does one that ends without a release, unless its client is from
+/// [`Client::with_pid`].
 #[derive(Debug)]
 pub struct Hold {
     client: Client,
-    name: Bytes,
-    token: u64,
+    fence: Fence,
     lease: OwnLease,
     state: watch::Receiver<HoldState>,
     takeover: Arc<OnceLock<String>>,
@@ -133,7 +140,11 @@ impl Client {
     pub fn adopt_hold(&self, note: HoldNote) -> Hold {
         let lease = OwnLease::adopt(self, note.lease, note.ttl());
         let valid_until = note.valid_until();
-        Hold::follow(self.clone(), note.name.0, note.token, lease, valid_until, None)
+        let fence = match note.is_election {
+            true => Fence::election(note.name.0, note.token),
+            false => Fence::lock(note.name.0, note.token),
+        };
+        Hold::follow(self.clone(), fence, lease, valid_until, None)
     }
 }
 
@@ -142,8 +153,7 @@ impl Hold {
     /// lease is followed.
     pub(super) fn follow(
         client: Client,
-        name: Bytes,
-        token: u64,
+        fence: Fence,
         mut lease: OwnLease,
         valid_until: BootInstant,
         place: Option<(Call, Lines)>,
@@ -154,20 +164,25 @@ impl Hold {
         let takeover = Arc::<OnceLock<String>>::default();
         let follower = Follower {
             client: client.clone(),
-            token,
+            token: fence.token,
             lease: lease_handle,
             state: sender,
             takeover: takeover.clone(),
         };
         tokio::spawn(follower.run(place));
-        Self { client, name, token, lease, state, takeover }
+        Self { client, fence, lease, state, takeover }
     }
 
     /// Returns the fencing token, which is greater for every later holder. Send it with each
     /// request to the resource that the lock protects, so that the resource can refuse requests of
     /// earlier holders.
     pub fn token(&self) -> u64 {
-        self.token
+        self.fence.token
+    }
+
+    /// Returns the condition for writes that only this holder may make: see [`Client::with_fence`].
+    pub fn fence(&self) -> Fence {
+        self.fence.clone()
     }
 
     /// Returns the lease of the lock. Keys with this lease are deleted when the lock is released or
@@ -183,7 +198,7 @@ impl Hold {
 
     /// Returns the name of the lock or election.
     pub fn name(&self) -> &[u8] {
-        &self.name
+        &self.fence.name
     }
 
     /// Returns the current state.
@@ -194,6 +209,27 @@ impl Hold {
     /// Returns until when nobody else can hold: see [`HoldState::valid_until`].
     pub fn valid_until(&self) -> BootInstant {
         self.state.borrow().valid_until
+    }
+
+    /// Returns the time until the lease deadline, or zero once the lock is lost.
+    pub fn remaining(&self) -> Duration {
+        self.loss_within(Duration::ZERO).map_or(self.valid_until().remaining(), |_| Duration::ZERO)
+    }
+
+    /// Returns a loss if the lock is lost, or if at most `grace` is left. Reads the clock itself.
+    pub(super) fn loss_within(&self, grace: Duration) -> Option<Loss> {
+        match self.state() {
+            HoldState { condition: Condition::Lost(loss), .. } => Some(loss),
+            state => (state.valid_until.remaining() <= grace).then(|| expiry(&self.takeover)),
+        }
+    }
+
+    /// Waits until [`loss_within`](Self::loss_within) returns a loss.
+    pub(super) async fn lost_within(&self, grace: Duration) -> Loss {
+        tokio::select! {
+            loss = self.lost() => loss,
+            () = passes(|| self.valid_until(), grace) => expiry(&self.takeover),
+        }
     }
 
     /// Returns a sentence that says who has taken the lock over, once the daemon has reported that.
@@ -212,8 +248,9 @@ impl Hold {
     pub fn note(&self) -> HoldNote {
         let micros = self.valid_until().since_boot().as_micros();
         HoldNote {
-            name: KeyName(self.name.clone()),
-            token: self.token,
+            name: KeyName(self.fence.name.clone()),
+            is_election: self.fence.is_election(),
+            token: self.token(),
             lease: self.lease(),
             ttl_ms: u64::try_from(self.ttl().as_millis()).unwrap_or(u64::MAX),
             valid_until_us: u64::try_from(micros).unwrap_or(u64::MAX),
@@ -228,7 +265,8 @@ impl Hold {
         self.state.borrow_and_update().clone()
     }
 
-    /// Waits until the lock is lost. Race this future against the work that the lock protects.
+    /// Waits until the lock is lost. Race this future against the work that the lock protects. It
+    /// may be dropped at any time.
     pub async fn lost(&self) -> Loss {
         let mut state = self.state.clone();
         loop {
@@ -247,20 +285,32 @@ impl Hold {
         value: impl Into<Bytes>,
         options: &WriteOptions,
     ) -> Result<ReleaseAnswer, Error> {
-        let call = Call::new(Method::PUT, "/v1/elections/").name(&self.name);
-        let call = call.query("token", self.token.to_string()).body(value.into());
+        let call = Call::new(Method::PUT, "/v1/elections/").name(self.name());
+        let call = call.query("token", self.token().to_string()).body(value.into());
         self.client.json(&call.write(options)).await
     }
 
     /// Releases the lock, and waits for the release to complete. If it fails, the release is
     /// retried in the background.
     pub async fn release(self) -> Result<RevokeAnswer, Error> {
-        self.lease.revoke(None).await
+        self.revoke(None).await
     }
 
     /// Like [`release`](Self::release), and records the cause if all members can store it.
     pub async fn release_with_cause(self, cause: &StopCause) -> Result<RevokeAnswer, Error> {
-        self.lease.revoke(Some(cause)).await
+        self.revoke(Some(cause)).await
+    }
+
+    async fn revoke(self, cause: Option<&StopCause>) -> Result<RevokeAnswer, Error> {
+        // A loss that the program has been told of must not make the release fail.
+        let is_lost = matches!(self.state().condition, Condition::Lost(_));
+        let (lease, may_have_ended) = (self.lease(), is_lost && self.lease.ends_with_entry);
+        match self.lease.revoke(cause).await {
+            Err(error) if may_have_ended && error.code() == Some(Code::LeaseNotFound) => {
+                Ok(RevokeAnswer { lease, revision: self.client.first_leases(1).await?.revision })
+            }
+            revoked => revoked,
+        }
     }
 }
 
@@ -280,10 +330,7 @@ impl Follower {
         let loss = tokio::select! {
             loss = self.follow_place(place) => loss,
             loss = self.follow_lease(first_pause) => loss,
-            () = self.passes(Duration::ZERO) => match self.takeover.get() {
-                Some(takeover) => Loss::Reported { reason: takeover.clone() },
-                None => Loss::Expired,
-            },
+            () = self.passes(Duration::ZERO) => expiry(&self.takeover),
             () = self.state.closed() => return,
         };
         self.state.send_modify(|state| state.condition = Condition::Lost(loss.clone()));
@@ -408,21 +455,30 @@ impl Follower {
                 None
             }
             Err(error) if error.code() == Some(Code::LeaseNotFound) && !self.lease.is_bound() => {
-                Some(Loss::Reported { reason: "its lease has ended".to_owned() })
+                Some(Loss::lease_ended())
             }
             // Without a response the lease becomes invalid at `valid_until`.
             Err(_) => None,
         }
     }
 
-    /// Waits until the lease is valid for no longer than `before`.
     async fn passes(&self, before: Duration) {
-        loop {
-            let until = self.state.borrow().valid_until;
-            (until - before).reached().await;
-            if self.state.borrow().valid_until <= until {
-                return;
-            }
+        passes(|| self.state.borrow().valid_until, before).await;
+    }
+}
+
+/// Waits until the lease is valid for no longer than `before`.
+async fn passes(valid_until: impl Fn() -> BootInstant, before: Duration) {
+    loop {
+        let until = valid_until();
+        (until - before).reached().await;
+        if valid_until() <= until {
+            return;
         }
     }
+}
+
+/// Returns the loss at the lease deadline.
+fn expiry(takeover: &OnceLock<String>) -> Loss {
+    takeover.get().map_or(Loss::Expired, |reason| Loss::Reported { reason: reason.clone() })
 }

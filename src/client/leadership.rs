@@ -74,6 +74,12 @@ impl Leadership<'_> {
         self.fence.clone()
     }
 
+    /// Returns the time until another can lead, or zero once the work must stop.
+    pub fn remaining(&self) -> Duration {
+        let state = self.state.borrow();
+        state.loss().map_or((state.stop_at + self.timing.grace).remaining(), |_| Duration::ZERO)
+    }
+
     /// Returns true if the leadership ends when this process exits: see [`Client::with_pid`].
     pub fn watches_pid(&self) -> bool {
         self.first.watches_pid

@@ -1,7 +1,8 @@
 //! An asynchronous client of the daemon on this host. Start at [`Client`].
 //!
-//! Programs can also use the HTTP API directly. The client handles the parts that are easy to get
-//! wrong:
+//! Most programs need three calls. [`Candidate::run`] runs a function while this copy leads,
+//! [`Client::run_locked`] runs one under a lock, and [`Client::mirror`] follows a prefix. They are
+//! built on parts that handle what is easy to get wrong in the HTTP API:
 //!
 //! - [`Error::applied`] states if a failed write was applied, was not applied, or may have been
 //!   applied. A write with an unknown outcome is retried only with an idempotency key
@@ -19,6 +20,10 @@
 //! All futures need a tokio runtime and may be dropped at any time. A write may then have been
 //! applied. Dropping a [`Hold`] releases it, and dropping an [`Acquiring`] leaves the queue.
 //!
+//! In a loop around `select!`, the methods `next`, `changed` and `lost`, and [`Watch::step`], lose
+//! nothing, and continue where the dropped future was. Every other future begins anew, and a waiter
+//! may lose its place. Create such a future before the loop, and pin it.
+//!
 //! A lock is also released automatically when it is lost, and when this process exits or calls
 //! `exec`: see [`Hold`].
 //!
@@ -28,6 +33,7 @@
 
 mod access;
 mod acquire;
+mod background;
 mod backup;
 mod barrier;
 mod ca;
@@ -35,6 +41,7 @@ mod call;
 mod candidate;
 mod clock;
 mod connection;
+mod entry_request;
 mod error;
 mod fence;
 mod hold;
@@ -46,6 +53,7 @@ mod leadership;
 mod lease;
 mod management;
 pub mod messages;
+mod mirror;
 mod node;
 mod own_lease;
 mod pages;
@@ -60,11 +68,16 @@ mod timed;
 mod timing;
 mod token;
 mod watch;
+mod work;
 
+#[cfg(test)]
+mod cancel_test;
 #[cfg(test)]
 mod client_test;
 #[cfg(test)]
 mod leadership_test;
+#[cfg(test)]
+mod work_test;
 
 pub use crate::messages::{
     AccessAnswer, AccessCheckAnswer, AccessCheckRequest, AccessRight, AccessRuleView,
@@ -105,6 +118,7 @@ pub use leadership::Leadership;
 #[doc(hidden)]
 pub use lease::RevokeScope;
 pub use lease::{ElectionWatch, LeaseEvents, WithValidity};
+pub use mirror::{Mirror, MirrorState};
 pub use node::MembersChange;
 pub use registration::Registration;
 pub use stream::Messages;

@@ -8,6 +8,7 @@ use serde::de::IgnoredAny;
 
 use super::call::{Call, Client};
 use super::error::Error;
+use super::fence::Fence;
 use super::hold::Hold;
 use super::messages::{CampaignRequest, Code, HexId, ServiceId};
 use super::own_lease::OwnLease;
@@ -65,7 +66,7 @@ impl Client {
 
         let lease = OwnLease::adopt(self, lease, ttl);
         let place = Some((call, lines));
-        Ok(Hold::follow(self.clone(), name.into(), token, lease, valid_until, place))
+        Ok(Hold::follow(self.clone(), Fence::election(name, token), lease, valid_until, place))
     }
 }
 

@@ -11,9 +11,11 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::call::{Client, IdempotencyKey, ReadOptions, WriteOptions};
 use super::clock::BootInstant;
+use super::connection::Lines;
+use super::entry_request::EntryRequest;
 use super::error::Error;
 use super::hold::StopCause;
-use super::messages::{Applied, Bind, DurationText, GrantLeaseRequest, HexId, RevokeAnswer};
+use super::messages::{Applied, Bind, GrantLeaseRequest, HexId, RevokeAnswer};
 use super::tether::Tether;
 
 /// A lease that is no longer needed is revoked, and the request is retried for this long. The
@@ -32,6 +34,8 @@ pub(super) struct OwnLease {
     lease: Lease,
     runtime: Handle,
     pub(super) revokes_on_drop: bool,
+    /// True if the lease was created with a queue entry, whose release ends it.
+    pub(super) ends_with_entry: bool,
     /// `None` if the lease is not bound to this process.
     tether: Option<Tether>,
     /// Renews a lease of the kind [`LeaseKind::Background`] until a `Hold` does.
@@ -71,25 +75,33 @@ enum Revoker {
 }
 
 impl OwnLease {
+    /// If this process must renew the lease, `entry` creates it together with its queue entry. The
+    /// stream of that request is then returned too.
     pub(super) async fn grant(
-        client: &Client,
-        ttl: Option<Duration>,
-        info: Option<String>,
+        client: Client,
+        request: GrantLeaseRequest,
         outlives_process: bool,
-    ) -> Result<Self, Error> {
-        let ttl = ttl.map(DurationText);
-        let request = GrantLeaseRequest { ttl, info, ..GrantLeaseRequest::default() };
-        let client = client.clone();
+        entry: Option<EntryRequest>,
+    ) -> Result<(Self, Option<Lines>), Error> {
         // If the caller drops this future, the task still receives the new lease and revokes it.
         let granted = tokio::spawn(async move {
             let grant = |kind| Self::request(client.clone(), request.clone(), kind);
-            if outlives_process {
-                return grant(LeaseKind::OutlivesProcess).await;
+            if !outlives_process
+                && let Some(granted) = client.unless_agent(grant(LeaseKind::Bound)).await
+            {
+                return Ok((granted?, None));
             }
-            if let Some(granted) = client.unless_agent(grant(LeaseKind::Bound)).await {
-                return granted;
+
+            let kind =
+                if outlives_process { LeaseKind::OutlivesProcess } else { LeaseKind::Background };
+            if let Some(entry) = entry
+                && let Some((id, lines)) = entry.send(&client).await?
+            {
+                let mut own = Self::new(client, id, entry.ttl, kind);
+                own.ends_with_entry = true;
+                return Ok((own, Some(lines)));
             }
-            grant(LeaseKind::Background).await
+            Ok((grant(kind).await?, None))
         });
         granted.await.unwrap_or_else(|error| Err(Error::Broken { detail: error.to_string() }))
     }
@@ -112,41 +124,36 @@ impl OwnLease {
                 return Err(error);
             }
         };
-        let id = response.lease;
         let ttl = Duration::from_millis(response.ttl_ms);
-        let lease = Lease { client, id, ttl, kind, revoker: Arc::default() };
-        let mut own = Self::new(lease.clone());
-        match kind {
-            LeaseKind::Bound => own.tether = Some(Tether::open(&lease.client, id).await),
-            LeaseKind::Background => {
-                own.renewer.spawn(async move {
-                    sleep(lease.confirm_every()).await;
-                    lease.confirm_until(|_| None).await
-                });
-            }
-            LeaseKind::OutlivesProcess => {}
+        let mut own = Self::new(client.clone(), response.lease, ttl, kind);
+        if is_bound {
+            own.tether = Some(Tether::open(&client, response.lease).await);
         }
         Ok(own)
     }
 
     /// Takes over a lease that outlived another process.
     pub(super) fn adopt(client: &Client, id: HexId, ttl: Duration) -> Self {
-        Self::new(Lease {
-            client: client.clone(),
-            id,
-            ttl,
-            kind: LeaseKind::OutlivesProcess,
-            revoker: Arc::default(),
-        })
+        Self::new(client.clone(), id, ttl, LeaseKind::OutlivesProcess)
     }
 
-    fn new(lease: Lease) -> Self {
+    fn new(client: Client, id: HexId, ttl: Duration, kind: LeaseKind) -> Self {
+        let lease = Lease { client, id, ttl, kind, revoker: Arc::default() };
+        let mut renewer = JoinSet::new();
+        if kind == LeaseKind::Background {
+            let lease = lease.clone();
+            renewer.spawn(async move {
+                sleep(lease.confirm_every()).await;
+                lease.confirm_until(|_| None).await
+            });
+        }
         Self {
             lease,
             runtime: Handle::current(),
             revokes_on_drop: true,
+            ends_with_entry: false,
             tether: None,
-            renewer: JoinSet::new(),
+            renewer,
         }
     }
 
@@ -301,7 +308,7 @@ impl Lease {
     }
 
     /// Keeps the lease alive until this future is dropped, if nothing else does.
-    pub(super) async fn keep_alive(&self) -> Infallible {
+    pub(super) async fn keep_alive(self) -> Infallible {
         if self.kind != LeaseKind::OutlivesProcess {
             return std::future::pending().await;
         }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use hyper::Method;
 use quorumd_support::os::Backoff;
+use tokio::time::{Instant, sleep, timeout_at};
 
+use super::background::Background;
 use super::call::{Call, Client, message};
 use super::connection::Lines;
 use super::error::Error;
@@ -66,7 +68,11 @@ pub struct Watch {
     target: Target,
     options: WatchOptions,
     position: Position,
+    /// The pause before the next connection, and its request.
+    connecting: Background<Lines>,
     lines: Option<Lines>,
+    /// When the wait for the next line ends. `None` until a caller waits for it.
+    silence_ends: Option<Instant>,
     /// True if the current connection has delivered a message.
     has_begun: bool,
     was_connected: bool,
@@ -86,7 +92,9 @@ impl Client {
             target,
             options,
             position: Position { next: options.from, epoch: options.epoch, in_snapshot: false },
+            connecting: Background::new(),
             lines: None,
+            silence_ends: None,
             has_begun: false,
             was_connected: false,
             must_resync: false,
@@ -98,7 +106,10 @@ impl Client {
 }
 
 impl Watch {
-    /// Returns the next message. An error ends the watch. This future may be dropped at any time.
+    /// Returns the next message. An error ends the watch.
+    ///
+    /// This future may be dropped at any time. The next call continues where it was, even in the
+    /// middle of a reconnection.
     pub async fn next(&mut self) -> Result<WatchMessage, Error> {
         loop {
             if let WatchStep::Message(message) = self.step().await? {
@@ -123,7 +134,10 @@ impl Watch {
             }
 
             let Some(lines) = &mut self.lines else { continue };
-            let failure = match tokio::time::timeout(self.silence_max, lines.next()).await {
+            let silence_ends = *self.silence_ends.get_or_insert(Instant::now() + self.silence_max);
+            let read = timeout_at(silence_ends, lines.next()).await;
+            self.silence_ends = None;
+            let failure = match read {
                 Ok(Ok(Some(line))) => match message(&line)? {
                     WatchMessage::Error(problem) => Error::Problem(Box::new(problem)),
                     message => {
@@ -152,6 +166,12 @@ impl Watch {
         }
     }
 
+    /// Continues with a `Resync` and a new snapshot. Only for a watch with `initial`.
+    pub(super) fn start_over(&mut self) {
+        (self.connecting, self.lines, self.silence_ends) = (Background::new(), None, None);
+        (self.position, self.must_resync) = (Position::default(), true);
+    }
+
     /// Handles a failed connection. Returns the failure if it ends the watch.
     fn handle_failure(&mut self, failure: Error) -> Result<WatchStep, Error> {
         let compacted = failure.code() == Some(Code::Compacted);
@@ -166,14 +186,17 @@ impl Watch {
     }
 
     async fn connect(&mut self) -> Result<Option<WatchStep>, Error> {
-        if let Some(pause) = self.pause {
-            tokio::time::sleep(pause).await;
-        }
         if self.position.in_snapshot {
-            self.position = Position::default();
-            self.must_resync = true;
+            self.start_over();
         }
-        match self.client.stream(&self.call()).await {
+        let (client, call, pause) = (self.client.clone(), self.call(), self.pause);
+        let request = async move {
+            if let Some(pause) = pause {
+                sleep(pause).await;
+            }
+            client.stream(&call).await
+        };
+        match self.connecting.run(request).await {
             Ok(lines) => {
                 self.lines = Some(lines);
                 self.has_begun = false;

@@ -79,8 +79,12 @@ impl<'a> SingleRun<'a> {
         let client = self.runner.client;
         let options =
             AcquireOptions { ttl: self.ttl, outlives_process: true, ..Default::default() };
-        let enter =
-            retry_unavailable(retry_for, async || Ok(client.acquire(name, &options).await?));
+        // The lease precedes the token, so that `precedes_jump` notices every later epoch.
+        let enter = retry_unavailable(retry_for, async || {
+            let mut acquiring = Acquiring::for_lock(client, name, &options);
+            acquiring.enter().await?;
+            Ok(acquiring)
+        });
         let mut acquiring = self.unless_signalled(enter).await?;
         let held = self.unless_signalled(until_held(&mut acquiring)).await;
         if held.is_err() {

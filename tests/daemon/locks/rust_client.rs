@@ -1,6 +1,7 @@
 //! Tests that a hold of the Rust client ends when its program can no longer use it, and not before,
 //! and tests its candidates.
 
+mod calls;
 mod recipe;
 
 use std::fs;
