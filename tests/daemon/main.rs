@@ -9,6 +9,7 @@ mod agents;
 mod api;
 mod cluster;
 mod ctl;
+mod libraries;
 mod locks;
 mod manual;
 mod setup;

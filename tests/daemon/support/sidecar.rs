@@ -7,9 +7,10 @@ use std::fs::{self, File};
 use std::io::Write;
 
 use quorumd::server::pki::AgentToken;
+use rustix::process::Signal;
 
 use super::agents::{ALL, Agent};
-use super::harness::{CLUSTER, Cluster, Node, Port};
+use super::harness::{CLUSTER, Cluster, Node, Port, signal};
 
 /// The rule of all agents.
 pub const RULE: &str = "app";
@@ -61,6 +62,34 @@ pub fn add_loopback_port(node: &mut Node, port: &Port) {
     match &mut node.agent {
         Some(agent) => agent.arguments.extend(["--http".to_owned(), port.address.to_string()]),
         None => configure(node, &format!("http: {{listen: '{}', auth: user}}", port.address)),
+    }
+}
+
+impl Node {
+    /// Signals only the process that serves `socket`.
+    pub fn signal_sidecar(&self, sent: Signal) {
+        match &self.agent {
+            Some(agent) => signal(agent.process.as_ref().expect("the agent runs").0.id(), sent),
+            None => self.signal(sent),
+        }
+    }
+
+    /// Kills only the process that serves `socket`.
+    pub fn kill_sidecar(&mut self) {
+        match &mut self.agent {
+            Some(agent) => agent.kill(),
+            None => self.kill(),
+        }
+    }
+}
+
+impl Cluster {
+    /// Starts the process that [`Node::kill_sidecar`] has killed, and waits until it is ready.
+    pub fn restart_sidecar(&mut self, node: usize) {
+        match &mut self.nodes[node].agent {
+            Some(agent) => agent.restart(),
+            None => self.restart_node(node),
+        }
     }
 }
 
