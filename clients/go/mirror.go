@@ -113,8 +113,16 @@ func (m *Mirror) follow(ctx context.Context, prefix string, reporter *reporter) 
 		r.query.Set("require_leader", "true")
 
 		var snapshot []record
-		isSynced := false
+		isSynced, heardAt := false, m.client.now()
 		err := m.client.stream(ctx, r, silenceMax, func(next *message) time.Duration {
+			// After a pause or a suspend, the message may be as old as the silence. It proves nothing,
+			// so the stream ends at once.
+			now := m.client.now()
+			if now-heardAt > silenceMax {
+				return 0
+			}
+			heardAt = now
+
 			switch {
 			case next.Type == "resync":
 				snapshot, isSynced = nil, false
@@ -163,9 +171,6 @@ func (m *Mirror) apply(next *message) {
 
 	if len(next.Events) > 0 {
 		m.state.table, m.state.Revision = m.state.table.with(next.Events), next.Revision
-	}
-	if len(next.Events) > 0 || m.state.Stale {
-		m.state.Stale = false
 		m.announce()
 	}
 	m.staleIn(silenceMax + m.staleAfter)

@@ -78,10 +78,26 @@ func TestMirrorIsStaleDuringAnOutageAndThenCatchesUp(t *testing.T) {
 func TestMirrorIsStaleAfterASuspend(t *testing.T) {
 	onBothSidecars(t, func(s *scene) {
 		mirror, _ := s.mirror(MirrorOptions{})
+		reconnects, thaw := make(chan struct{}, 100), make(chan struct{})
+		s.disturb(func(r *http.Request) (*http.Response, error) {
+			reconnects <- struct{}{}
+			<-thaw
+			return s.next.RoundTrip(r)
+		})
 		s.suspended.Store(int64(time.Hour))
-		s.check("it is stale", mirror.State().Stale)
+		stale := mirror.State()
+		s.check("it is stale", stale.Stale)
+
+		// This message could have waited in a buffer for the whole hour.
 		s.put("a", "1")
-		s.until("it is current", func() bool { return !mirror.State().Stale })
+		select {
+		case <-stale.Changed():
+			s.Fatal("an old message has made the mirror current")
+		case <-reconnects:
+		}
+		close(thaw)
+		receive(s, stale.Changed())
+		s.check("a snapshot makes it current", s.has(mirror.State(), "a", "1") && mirror.Err() == nil)
 	})
 }
 

@@ -196,7 +196,8 @@ type message struct {
 }
 
 // stream passes each message of the response to take, and returns why the stream has ended. The
-// first message may take as long as silence, and take returns that limit for the next one.
+// first message may take as long as silence, and take returns that limit for the next one, or
+// zero if it finds that the limit has already passed.
 func (c *Client) stream(
 	ctx context.Context, r *request, silence time.Duration, take func(*message) time.Duration,
 ) error {
@@ -210,8 +211,11 @@ func (c *Client) stream(
 	if err == nil {
 		defer response.Body.Close()
 		err = readMessages(response, func(next *message) {
-			silence = take(next)
-			timer.Reset(silence)
+			limit := take(next)
+			timer.Reset(limit)
+			if limit > 0 {
+				silence = limit
+			}
 		})
 	}
 	if limited.Err() != nil && ctx.Err() == nil {
