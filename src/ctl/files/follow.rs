@@ -110,8 +110,9 @@ impl Entry {
         let failure = loop {
             match self.publisher.turn().await {
                 Ok(Next::Writer) if Instant::now() < deadline => {}
-                Ok(Next::Settle) if turns_left > 1 => turns_left -= 1,
-                Ok(Next::Settle | Next::Writer) => {
+                // Beside a disputed key, other files may still be unfinished.
+                Ok(Next::Settle | Next::Dispute) if turns_left > 1 => turns_left -= 1,
+                Ok(Next::Settle | Next::Dispute | Next::Writer) => {
                     break Some("the files keep changing".to_owned().into());
                 }
                 turn => break self.failure(turn),

@@ -29,9 +29,9 @@ pub(super) struct Owner {
 pub(super) enum Origin {
     /// This entry, as it is configured now.
     Unchanged,
-    /// An entry with the same target in another configuration file.
+    /// An entry with the same path in this configuration, or with the same target in another.
     Moved,
-    /// This configuration, when the entry had another target.
+    /// This configuration, when the entry had another path.
     Edited,
     /// Another configuration, which had another target and no longer has the entry.
     Abandoned,
@@ -62,8 +62,9 @@ impl Owner {
         if self.has_target_of(former) {
             return Ok(Origin::Moved);
         }
+        let edited = if is_same(&self.path, &former.path) { Origin::Moved } else { Origin::Edited };
         if is_same(&self.configuration, &former.configuration) {
-            return Ok(Origin::Edited);
+            return Ok(edited);
         }
 
         let refusal = |why: &str| {
@@ -73,30 +74,38 @@ impl Owner {
                 former.configuration.display()
             )
         };
-        match former.configuration.metadata() {
-            Ok(file) if file.is_file() => {}
-            Err(error)
-                if ![ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&error.kind()) =>
-            {
-                return Err(refusal("cannot be read"));
-            }
-            // A pipe has lost its content, and a read of it could block.
-            Ok(_) | Err(_) => return Ok(Origin::Abandoned),
-        }
-
-        let theirs =
-            load(&former.configuration).map_err(|_| refusal("is unreadable or invalid"))?;
-        let entry = theirs.entries.get(name);
-        match entry.filter(|_| is_same(&theirs.state_directory, state_directory)) {
-            Some(entry) if !self.has_target_of(&Self::new(&former.configuration, entry)) => {
-                Err(refusal("has this entry with another target"))
-            }
-            Some(_) => Ok(Origin::Edited),
+        match former.reread(name, state_directory).map_err(refusal)? {
+            Some(now) if self.has_target_of(&now) => Ok(edited),
+            Some(_) => Err(refusal("has this entry with another target")),
             None => Ok(Origin::Abandoned),
         }
     }
 
-    fn has_target_of(&self, other: &Self) -> bool {
+    /// Returns the entry `name` as the owner's configuration has it now, or why that is unknown.
+    pub(super) fn reread(
+        &self,
+        name: &str,
+        state_directory: &Path,
+    ) -> Result<Option<Self>, &'static str> {
+        match self.configuration.metadata() {
+            Ok(file) if file.is_file() => {}
+            Err(error)
+                if ![ErrorKind::NotFound, ErrorKind::NotADirectory].contains(&error.kind()) =>
+            {
+                return Err("cannot be read");
+            }
+            // A pipe has lost its content, and a read of it could block.
+            Ok(_) | Err(_) => return Ok(None),
+        }
+
+        let now = load(&self.configuration).map_err(|_| "is unreadable or invalid")?;
+        let entry =
+            now.entries.get(name).filter(|_| is_same(&now.state_directory, state_directory));
+        Ok(entry.map(|entry| Self::new(&self.configuration, entry)))
+    }
+
+    /// Returns true if both entries have the same path and prefix.
+    pub(super) fn has_target_of(&self, other: &Self) -> bool {
         self.prefix == other.prefix && is_same(&self.path, &other.path)
     }
 }

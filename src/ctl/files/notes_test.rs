@@ -96,6 +96,17 @@ fn a_released_note_of_another_directory_is_left_to_its_publisher() {
 }
 
 #[test]
+fn a_waiting_note_is_not_missed_while_its_directory_is_unmounted() {
+    let host = Host::new();
+    fs::write(host.file("publish.drop").path_beside("in/"), RELEASED_NOTES[2]).unwrap();
+    fs::rename(host.path("drop/a"), host.path("drop/NOT_MOUNTED")).unwrap();
+    assert!(host.start("publish.renamed").unwrap_err().contains("none of the published files"));
+
+    fs::rename(host.path("drop/NOT_MOUNTED"), host.path("drop/a")).unwrap();
+    assert_eq!(host.start("publish.renamed").unwrap()["files"]["a"]["revision"], 5);
+}
+
+#[test]
 fn all_notes_become_private_and_stay_readable_for_the_service() {
     let host = Host::new();
     let service = match rustix::process::geteuid().as_raw() {

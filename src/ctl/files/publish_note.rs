@@ -28,6 +28,10 @@ pub(super) struct Note {
     pub(super) prefix: String,
     /// Device and inode of the directory.
     pub(super) directory: Option<(u64, u64)>,
+    /// The time of the newest mark that a published directory has had. A mark counts only once,
+    /// because a volume may later be mounted over it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    marked_at: Option<(i64, u64)>,
     pub(super) files: BTreeMap<String, Written>,
     #[serde(default)]
     earlier: BTreeMap<String, Earlier>,
@@ -66,8 +70,18 @@ fn push_newest(hashes: &mut Vec<Hash>, hash: Hash) {
 }
 
 impl Note {
-    pub(super) fn new(prefix: String, directory: (u64, u64)) -> Self {
-        Self { prefix, directory: Some(directory), ..Self::default() }
+    pub(super) fn new(prefix: String, directory: &PublishedDirectory) -> Self {
+        let mut note = Self { prefix, ..Self::default() };
+        note.note_directory(directory);
+        note
+    }
+
+    /// Makes this the published directory, and uses up its mark. Returns true if that is news.
+    pub(super) fn note_directory(&mut self, directory: &PublishedDirectory) -> bool {
+        let before = (self.directory, self.marked_at);
+        self.directory = Some(directory.identity);
+        self.marked_at = self.marked_at.max(directory.marked_at);
+        before != (self.directory, self.marked_at)
     }
 
     /// Returns true if this is the noted directory, or one that has a noted file.
@@ -79,13 +93,14 @@ impl Note {
     /// Fails if nothing shows that the noted files were removed, rather than unmounted. The other
     /// files of such a directory must not be published either, or it would become the noted one.
     pub(super) fn check_mounted(&self, directory: &PublishedDirectory) -> Result<(), String> {
-        if self.files.is_empty() || self.describes(directory) || directory.is_accepted {
+        let is_accepted = directory.marked_at > self.marked_at;
+        if self.files.is_empty() || self.describes(directory) || is_accepted {
             return Ok(());
         }
         let is_empty = directory.files.is_empty() && directory.present.is_empty();
         Err(format!(
             "{} {} another directory than before, as if its file system were not mounted; its keys \
-             stay. To publish it as it is and give up those keys, create the file {}",
+             stay. To publish it as it is and give up those keys, run `touch {}`",
             directory.path.display(),
             if is_empty { "is empty and" } else { "has none of the published files and is" },
             directory.path.join(ACCEPTED_MARK).display()

@@ -1,8 +1,8 @@
-//! Finds the note with which a publisher starts, and migrates the notes of earlier versions.
+//! Finds the note with which a publisher starts.
 //!
-//! Before 0.9.0, notes had no owner, and entries of one name had one note for each prefix. Only one
-//! of these entries can keep the name. The others are renamed, so they find their notes by their
-//! prefix and their directory. Until then, such a note waits as `publish.NAME@HASH.json`.
+//! Without its note, a publisher would not know its own keys. So a note that loses its name to
+//! another configuration waits as `publish.NAME@HASH.json`. An entry without a note looks for one
+//! of its prefix and directory, because it may have been renamed.
 
 use std::fs;
 use std::path::Path;
@@ -22,29 +22,34 @@ pub(super) fn open_note(
     prefix: &str,
 ) -> Result<Note, String> {
     let mut found = file.load::<Note>()?;
-    if let Some((other, origin)) = found.take_if(|(note, _)| note.prefix != prefix) {
-        if origin == Origin::Unknown {
-            rename(&file.path(), &file.path_beside(&other.prefix))?;
-        } else {
-            log::info!("the keys under {} stay, and are no longer published", other.prefix);
+    let is_foreign = |(note, origin): &mut (Note, Origin)| {
+        note.prefix != prefix || (*origin == Origin::Abandoned && !note.describes(directory))
+    };
+    if let Some((other, origin)) = found.take_if(is_foreign) {
+        let set_aside = |label: &str| rename(&file.path(), &file.path_beside(label));
+        match origin {
+            // 0.8.0 has used the same name.
+            Origin::Unknown => set_aside(&other.prefix)?,
+            Origin::Abandoned => set_aside(&format!("{} {:?}", other.prefix, other.directory))?,
+            // If the entry returns to that prefix, it publishes its files anew.
+            Origin::Unchanged | Origin::Moved | Origin::Edited => {
+                log::info!("the keys under {} stay, and are no longer published", other.prefix);
+            }
         }
     }
     if found.is_none() {
-        found = migrate(file, directory, prefix)?;
+        found = adopt(file, directory, prefix)?;
     }
 
-    let new = || Note::new(prefix.to_owned(), directory.identity);
     let note = match found {
         Some((note, Origin::Unchanged)) => return Ok(note),
-        // These keys belong to the files of another directory, which may still exist.
-        Some((note, Origin::Abandoned)) if !note.describes(directory) => new(),
         // The operator has named this directory in place of the noted one.
         Some((mut note, Origin::Edited)) if !directory.files.is_empty() => {
-            note.directory = Some(directory.identity);
+            note.note_directory(directory);
             note
         }
         Some((note, _)) => note,
-        None => new(),
+        None => Note::new(prefix.to_owned(), directory),
     };
 
     // A note without an owner may be that of another configuration, which must still find it.
@@ -52,22 +57,27 @@ pub(super) fn open_note(
     file.save(&note).map(|()| note)
 }
 
-/// Moves the note that an earlier version has kept for this prefix and directory into `file`.
-fn migrate(
+/// Moves the unused note of this prefix and directory into `file`, if there is one.
+fn adopt(
     file: &StateFile,
     directory: &PublishedDirectory,
     prefix: &str,
 ) -> Result<Option<(Note, Origin)>, String> {
     let beside = file.path_beside(prefix);
-    let candidates = file.unowned_notes::<Note>().filter(|(path, note)| {
-        note.prefix == prefix && (*path == beside || note.describes(directory))
+    let unused = file.unused_notes::<Note>().filter(|it| it.note.prefix == prefix);
+    let (own, others): (Vec<_>, Vec<_>) = unused.partition(|it| {
+        it.path == beside || it.origin == Origin::Moved || it.note.describes(directory)
     });
-    let best = candidates
-        .max_by_key(|(path, note)| (*path == beside, note.directory == Some(directory.identity)));
-    let Some((path, note)) = best else { return Ok(None) };
 
-    rename(&path, &file.path())?;
-    Ok(Some((note, Origin::Unknown)))
+    let is_exact = |note: &Note| note.directory == Some(directory.identity);
+    let Some(best) = own.into_iter().max_by_key(|it| (it.path == beside, is_exact(&it.note)))
+    else {
+        // These have no path. One of them may be this entry's, if its directory is not mounted.
+        let mut waiting = others.iter().filter(|it| it.is_waiting && it.origin == Origin::Unknown);
+        return waiting.try_for_each(|it| it.note.check_mounted(directory)).map(|()| None);
+    };
+    rename(&best.path, &file.path())?;
+    Ok(Some((best.note, best.origin)))
 }
 
 fn rename(from: &Path, to: &Path) -> Result<(), String> {

@@ -58,8 +58,8 @@ pub(super) struct PublishedDirectory {
     pub(super) present: BTreeMap<String, Obstacle>,
     /// One line for each file or link whose name is not valid.
     pub(super) misnamed: Vec<String>,
-    /// True if the directory has the [`ACCEPTED_MARK`].
-    pub(super) is_accepted: bool,
+    /// When the [`ACCEPTED_MARK`] was last changed, if the directory has one.
+    pub(super) marked_at: Option<(i64, u64)>,
 }
 
 impl PublishedDirectory {
@@ -69,6 +69,7 @@ impl PublishedDirectory {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = open(path, flags, Mode::empty()).map_err(failed)?;
         let stat = fstat(&directory).map_err(failed)?;
+        let mark = statat(&directory, ACCEPTED_MARK, AtFlags::SYMLINK_NOFOLLOW).ok();
 
         let mut listed = Self {
             directory,
@@ -77,12 +78,11 @@ impl PublishedDirectory {
             files: BTreeMap::new(),
             present: BTreeMap::new(),
             misnamed: Vec::new(),
-            is_accepted: false,
+            marked_at: mark.map(|mark| Stamp::of(&mark).changed),
         };
         for entry in Dir::read_from(&listed.directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;
             let name = entry.file_name().to_bytes();
-            listed.is_accepted |= name == ACCEPTED_MARK.as_bytes();
             // These are hidden files, unfinished files, and backups of editors.
             if name.starts_with(b".") || name.ends_with(b"~") {
                 continue;

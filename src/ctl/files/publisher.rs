@@ -170,9 +170,8 @@ impl Publisher {
 
         // The new hashes are saved before the writes, so that the keys are still recognized as
         // ours after a crash.
-        let is_moved = self.note.directory != Some(directory.identity);
+        let is_moved = self.note.note_directory(&directory);
         if !writes.is_empty() || is_moved || self.note.files.len() != noted {
-            self.note.directory = Some(directory.identity);
             for (write, (_, hash)) in writes.iter().filter_map(|it| Some((it, it.put.as_ref()?))) {
                 let note = self.note.files.entry(write.name.clone()).or_default();
                 note.next = Some(hash.clone());

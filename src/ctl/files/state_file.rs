@@ -39,6 +39,15 @@ pub(super) struct StateFile {
     owner: Owner,
 }
 
+/// A note that no entry is known to use.
+pub(super) struct Unused<T> {
+    pub(super) path: PathBuf,
+    pub(super) note: T,
+    pub(super) origin: Origin,
+    /// True if the note has lost its name to another entry.
+    pub(super) is_waiting: bool,
+}
+
 /// The content of a state file.
 #[derive(Serialize)]
 struct Stored<'a, T> {
@@ -127,16 +136,25 @@ impl StateFile {
         self.directory.path.join(format!("{}.json", self.name))
     }
 
-    /// Returns the path at which 0.8.0 kept the note of `prefix` if this one had another prefix.
-    pub(super) fn path_beside(&self, prefix: &str) -> PathBuf {
-        self.directory.path.join(format!("{}@{}.json", self.name, hash(prefix.as_bytes())))
+    /// Returns the path at which a note waits after it has lost this name.
+    pub(super) fn path_beside(&self, label: &str) -> PathBuf {
+        self.directory.path.join(format!("{}@{}.json", self.name, hash(label.as_bytes())))
     }
 
-    /// Returns the notes of all publishers that have no recorded owner, with their paths.
-    pub(super) fn unowned_notes<T: DeserializeOwned>(&self) -> impl Iterator<Item = (PathBuf, T)> {
+    /// Returns the notes of all publishers that have no recorded owner, or whose entry is gone.
+    pub(super) fn unused_notes<T: DeserializeOwned>(&self) -> impl Iterator<Item = Unused<T>> {
         self.directory.notes("publish.").filter_map(|path| {
-            let bytes = fs::read(&path).ok().filter(|bytes| owner_of(bytes).is_none())?;
-            Some((path, serde_json::from_slice(&bytes).ok()?))
+            let (bytes, name) = (fs::read(&path).ok()?, path.file_stem()?.to_str()?);
+            let is_waiting = name.contains('@');
+            let origin = match owner_of(&bytes) {
+                None => Origin::Unknown,
+                Some(it) if !is_waiting && it.reread(name, &self.directory.path) != Ok(None) => {
+                    return None;
+                }
+                Some(former) if self.owner.has_target_of(&former) => Origin::Moved,
+                Some(_) => Origin::Abandoned,
+            };
+            Some(Unused { note: serde_json::from_slice(&bytes).ok()?, path, origin, is_waiting })
         })
     }
 

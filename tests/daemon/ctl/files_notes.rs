@@ -67,6 +67,43 @@ fn the_name_of_a_publisher_belongs_to_one_configuration() {
 }
 
 #[test]
+fn a_renamed_publisher_finds_its_note_even_after_another_has_taken_the_name() {
+    let cluster = start(1, "");
+    let node = &cluster.nodes[0];
+    let keys = |prefix: &str| expect_ctl(&node.socket, 0, &format!("list {prefix}"));
+    let publish = |app: &str, name: &str, prefix: &str| {
+        let entry = format!("publish: {{{name}: {{directory: {app}, prefix: '{prefix}'}}}}");
+        configure_app(node, app, &entry);
+    };
+    for (app, file) in [("web", "a"), ("web", "b"), ("web", "c"), ("mail", "d")] {
+        fs::create_dir_all(node.home.join(app)).unwrap();
+        fs::write(node.home.join(app).join(file), "1").unwrap();
+    }
+    publish("web", "certs", "n1/");
+    run_app(node, "web", "--once", 0);
+
+    publish("web", "second", "n1/");
+    fs::remove_file(node.home.join("web/a")).unwrap();
+    run_app(node, "web", "--once", 0);
+    assert_eq!(keys("n1/"), "n1/b\t1\nn1/c\t1\n");
+
+    publish("web", "third", "n1/");
+    publish("mail", "second", "mail/");
+    run_app(node, "mail", "--once", 0);
+    fs::remove_file(node.home.join("web/b")).unwrap();
+    run_app(node, "web", "--once", 0);
+    assert_eq!(keys("n1/"), "n1/c\t1\n");
+
+    // Another spelling of the prefix is no reason to accept a mount point.
+    publish("web", "third", "{node}/");
+    fs::rename(node.home.join("web"), node.home.join("volume")).unwrap();
+    fs::create_dir(node.home.join("web")).unwrap();
+    fs::write(node.home.join("web/NOT_MOUNTED"), "").unwrap();
+    assert!(run_app(node, "web", "--once", 1).contains("none of the published files"));
+    assert_eq!(keys("n1/"), "n1/c\t1\n");
+}
+
+#[test]
 fn another_configuration_cannot_make_a_file_forget_its_failed_reload() {
     let cluster = start(1, "");
     let node = &cluster.nodes[0];

@@ -160,6 +160,13 @@ fn a_mount_point_with_a_stray_file_changes_no_key_until_it_is_accepted() {
     }
     fs::write(drop.join(".quorumd-accept"), "").unwrap();
     assert_eq!((once(node).0, keys().as_str()), (0, "in/NOT_MOUNTED\t1\n"));
+
+    // A volume is mounted over the accepted directory, and unmounted again.
+    replace_directory("mount-point", &["c", ".quorumd-accept"]);
+    assert_eq!((once(node).0, keys().as_str()), (0, "in/c\t1\n"));
+    fs::rename(&drop, node.home.join("volume")).unwrap();
+    fs::rename(node.home.join("mount-point"), &drop).unwrap();
+    assert_eq!((once(node).0, keys().as_str()), (1, "in/c\t1\n"));
 }
 
 #[test]
