@@ -82,6 +82,8 @@ class Entry {
   /** True if a request may have created the lease. */
   #mayExist = false;
   #validUntil = -Infinity;
+  /** When the stream has last named the entry. */
+  #heardAt = -Infinity;
   /** The token, while the stream says that it holds. */
   #token: number | undefined;
   #grant: Grant | undefined;
@@ -197,6 +199,7 @@ class Entry {
     if (message.state === 'lost') this.#token = undefined;
     if (!isHeld && message.state !== 'waiting') return;
 
+    this.#heardAt = now();
     if (!this.#lease) {
       this.#lease = encode(text(message, 'lease'));
       this.#mayExist = true;
@@ -238,6 +241,8 @@ class Entry {
   /** A lost lease must expire, so that a function that hangs cannot keep the lock. */
   async #keepAlive(): Promise<void> {
     if (this.#isReleased || this.#grant?.isActive === false) return;
+    // A waiter that cannot hear of its turn would block all who wait behind it.
+    if (!this.#grant && now() > this.#heardAt + this.#call.timing.ttl) return;
     if (this.#openKeepalives >= OPEN_KEEPALIVES_MAX) return;
     const sent = now();
     this.#openKeepalives++;

@@ -115,13 +115,15 @@ export async function serve(test: TestContext, accept: (socket: Socket) => void)
 
 /** Stands between a client and the sidecar. A test changes `mode` to cause a fault. */
 export async function proxy(test: TestContext) {
-  const state = {mode: 'pass' as 'pass' | 'hang' | 'refuse' | 'lose responses', requests: ''};
+  const mode = 'pass' as 'pass' | 'hang' | 'refuse' | 'lose responses';
+  const state = {mode, requests: '', refusesLocks: false};
   const {socket, cut} = await serve(test, near => {
     if (state.mode === 'refuse') return void near.destroy();
     const far = connect(client.socket).on('error', () => {});
     near.on('data', data => {
       state.requests += data;
-      if (state.mode !== 'hang') far.write(data);
+      if (state.refusesLocks && data.includes('POST /v1/locks/')) near.destroy();
+      else if (state.mode !== 'hang') far.write(data);
     });
     far.on('data', data => state.mode === 'pass' && near.write(data));
     near.on('close', () => far.destroy());

@@ -141,6 +141,19 @@ test('a waiter whose lease has ended enters again', async () => {
   assert.equal(await call, 'ran');
 });
 
+test('a waiter that cannot hear of its turn lets its lease expire', async t => {
+  const [name, link] = [unique(), await proxy(t)];
+  const first = await holding(name);
+  const call = link.client.lock(name, {ttl: 3000, grace: 100}, () => 'ran');
+  await until(() => link.requests.includes('/keepalive'));
+  link.refusesLocks = true;
+  link.cut();
+  await until(async () => (await entries(name)) === 1);
+  link.refusesLocks = false;
+  await first.release();
+  assert.equal(await call, 'ran');
+});
+
 test('a revoked lock cancels its function, whose error is the cause', async () => {
   const name = unique();
   const call = client.lock(name, LONG, async ({signal, remaining}) => {
