@@ -372,9 +372,9 @@ fn a_wrong_file_is_refused_by_its_beginning() {
 fn a_new_key_counts_as_reviewed_unless_its_deletion_may_be_lost() {
     let plan = Plan::new(&read("", "new: 1").unwrap(), &[], 9, Extra::Keep).unwrap();
     let mut diff = quorumd_client::messages::DiffAnswer::default();
-    (diff.revision, diff.compacted) = (9, true);
+    diff.revision = 9;
     assert_eq!(plan.check_reviewed(7, &diff), Ok(()));
-    diff.evicted = true;
+    diff.compacted = true;
     assert!(plan.check_reviewed(7, &diff).unwrap_err().contains("may have been deleted"));
 }
 
