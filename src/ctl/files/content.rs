@@ -23,7 +23,7 @@ pub(super) fn make(entry: &FileOptions, inputs: &Arc<Inputs>) -> Result<Option<V
             None => return missing(entry.on_missing, format!("the key {key:?} does not exist")),
         },
         ContentOptions::Prefix { prefix, format } => match document(format, prefix, inputs)? {
-            Some(text) => text.into_bytes(),
+            Some(text) => within_limit(text)?.into_bytes(),
             None => return missing(entry.on_missing, format!("no key begins with {prefix:?}")),
         },
         ContentOptions::Template { path, .. } => {
@@ -32,11 +32,16 @@ pub(super) fn make(entry: &FileOptions, inputs: &Arc<Inputs>) -> Result<Option<V
             rendered.map_err(|error| Failure::with_private(reason, error))?.into_bytes()
         }
     };
-    if bytes.len() > limits::RENDERED_BYTES_MAX {
-        let most = limits::RENDERED_BYTES_MAX;
-        return Err(format!("the content would have more than {most} bytes").into());
-    }
     Ok(Some(bytes))
+}
+
+/// Refuses text that is too long for a file. The value of a single key always fits.
+pub(super) fn within_limit(text: String) -> Result<String, String> {
+    let most = limits::RENDERED_BYTES_MAX;
+    if text.len() > most {
+        return Err(format!("the content would have more than {most} bytes"));
+    }
+    Ok(text)
 }
 
 /// Returns true if the file is configured to stay as it is, because a key does not exist.

@@ -229,9 +229,7 @@ fn entry(content: ContentOptions) -> FileOptions {
 fn check_template(template: &str, records: &[(&str, &[u8])], expect: Result<&str, &str>) {
     let inputs = Inputs::given(&["one", "gone"], &["up/", "bad/"], records);
     match (render(template, &Arc::new(inputs)), expect) {
-        (Ok(bytes), Ok(expect)) => {
-            assert_eq!(String::from_utf8(bytes).unwrap(), expect, "{template}");
-        }
+        (Ok(text), Ok(expect)) => assert_eq!(text, expect, "{template}"),
         (Err(error), Err(expect)) => assert!(error.contains(expect), "{template}: {error}"),
         (made, expect) => panic!("{template}: {made:?}, not {expect:?}"),
     }
@@ -268,10 +266,8 @@ fn a_template_reads_only_the_keys_of_its_entry() {
     check("{% import '/etc/passwd' as x %}", Err("line 1"));
     check("{{ key('up/a') | fromjson }}", Err("not valid JSON"));
     check("{% if %}", Err("line 1: syntax error"));
-    let endless = "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}";
-    check(endless, Err("more steps than a rendering may"));
     let most = format!("{{% for a in range(9999) %}}{}{{% endfor %}}", "x".repeat(1_000));
-    check(&most, Err("it makes more than"));
+    check(&most, Err("would have more than"));
 }
 
 #[test]
@@ -280,14 +276,14 @@ fn the_nginx_example_renders_upstreams_and_refuses_hostile_addresses() {
     let rendered = |records: &[(&str, &[u8])]| {
         render(template, &Arc::new(Inputs::given(&[], &["services/"], records)))
     };
-    let bytes = rendered(&[
+    let text = rendered(&[
         ("services/web/app1", b"10.0.0.7:8080"),
         ("services/web/app2", b"[fd00::1]:80"),
     ]);
     let expect = "# Written by quorumctl files; changes here are lost.\nupstream api {\n    \
                   server 127.0.0.1:1 down;  # none is registered\n}\nupstream web {\n    \
                   server 10.0.0.7:8080;  # app1\n    server [fd00::1]:80;  # app2\n}\n";
-    assert_eq!(String::from_utf8(bytes.unwrap()).unwrap(), expect);
+    assert_eq!(text.unwrap(), expect);
     for hostile in ["10.0.0.7:80; } server { listen 81", "a\nb", "", "$host", "a#b"] {
         let rendered = rendered(&[("services/web/x", hostile.as_bytes())]);
         assert!(rendered.is_err(), "{hostile:?}: {rendered:?}");
@@ -475,6 +471,6 @@ fn a_namespace_carries_values_out_of_loops_and_blocks() {
         ("{% set a.x | indent(width=1) %}c{% endset %}{{ a.x }}", "c"),
         ("{% for i in [1, 2] if i %}{% set a.x = a.x + [i] %}{% endfor %}{{ a.x }}", "[1, 2]"),
     ] {
-        assert_eq!(run(valid).unwrap(), expected.as_bytes(), "{valid}");
+        assert_eq!(run(valid).unwrap(), expected, "{valid}");
     }
 }

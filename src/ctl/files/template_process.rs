@@ -4,15 +4,18 @@
 //! of the stack or a failed allocation. One child serves all templates in turn. A request and its
 //! response are each one line of JSON, on a socket that is the child's standard input and output.
 
-use std::io::{self, BufRead as _, BufReader, ErrorKind, Write};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, Write as _};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::process::{self, Command, Stdio};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 use std::{ptr, thread};
 
+use nix::time::clock_getcpuclockid;
 use quorumd_base::limits::{RENDER_MEMORY_BYTES_MAX, RENDER_TIME_MAX};
+use quorumd_base::lock;
 use quorumd_client::ServiceView;
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit,
@@ -26,6 +29,11 @@ use super::template;
 /// template has 26,000. Only the part of the stack that is used takes memory.
 const STACK_BYTES: usize = 128 * 1024 * 1024;
 
+/// Time after which a silent child's use of the processor is read.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of polls in a row without any use of the processor, after which a child is replaced.
+const IDLE_POLLS_MAX: u32 = 10;
+
 /// The child, which is started for the first template.
 static CHILD: Mutex<Option<Child>> = Mutex::new(None);
 
@@ -34,6 +42,13 @@ struct Child {
     socket: BufReader<UnixStream>,
     /// The inputs of the previous request, whose keys the child still has.
     inputs: Option<Arc<Inputs>>,
+}
+
+/// The processor time of the child during one request. Waiting for a processor does not count.
+#[derive(Default)]
+struct Usage {
+    used: Duration,
+    idle_polls: u32,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -66,13 +81,13 @@ pub(super) fn render(template: &str, inputs: &Arc<Inputs>) -> Result<String, Str
 
 /// Ends the child and reaps it, because a container may have no process that reaps orphans.
 pub fn stop_template_process() {
-    CHILD.lock().unwrap_or_else(PoisonError::into_inner).take().map(Child::kill);
+    lock(&CHILD).take().map(Child::kill);
 }
 
 fn request(job: Job, template: &str, inputs: &Arc<Inputs>) -> Response {
-    let mut idle = CHILD.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut idle = lock(&CHILD);
     let mut status = String::new();
-    // The child may have been killed, or an earlier template may have leaked its memory.
+    // The child may have been killed or stopped, or an earlier template may have leaked its memory.
     for _attempt in 0..2 {
         let child = idle.take().map_or_else(Child::start, Ok);
         let mut child =
@@ -82,10 +97,12 @@ fn request(job: Job, template: &str, inputs: &Arc<Inputs>) -> Response {
                 *idle = Some(child);
                 return response;
             }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+            Err(error) if error.kind() == ErrorKind::QuotaExceeded => {
                 child.kill();
                 let most = RENDER_TIME_MAX.as_duration();
-                return Err(vec![format!("it takes more than {most:?}: simplify it")]);
+                return Err(vec![format!(
+                    "it takes more than {most:?} of processor time: simplify it"
+                )]);
             }
             Err(_) => status = child.kill(),
         }
@@ -100,8 +117,8 @@ fn request(job: Job, template: &str, inputs: &Arc<Inputs>) -> Response {
 impl Child {
     fn start() -> io::Result<Self> {
         let (ours, theirs) = UnixStream::pair()?;
-        ours.set_read_timeout(Some(RENDER_TIME_MAX.as_duration()))?;
-        ours.set_write_timeout(Some(RENDER_TIME_MAX.as_duration()))?;
+        ours.set_read_timeout(Some(POLL_INTERVAL))?;
+        ours.set_write_timeout(Some(POLL_INTERVAL))?;
 
         // After an upgrade, the path of this program leads to another version, or to nothing.
         let mut command = Command::new("/proc/self/exe");
@@ -118,11 +135,33 @@ impl Child {
         let keys = (!has_keys).then(|| Vec::from_iter(inputs.parts()));
         let services = inputs.services.clone();
         let request = Request { job, template: template.to_owned(), keys, services };
-        write_line(self.socket.get_mut(), &request)?;
+        Ok(serde_json::from_slice(&self.response_to(&to_line(&request)?)?)?)
+    }
 
-        let mut line = String::new();
-        self.socket.read_line(&mut line)?;
-        Ok(serde_json::from_str(&line)?)
+    fn response_to(&mut self, mut request: &[u8]) -> io::Result<Vec<u8>> {
+        let pid = nix::unistd::Pid::from_raw(self.process.id().cast_signed());
+        let clock = clock_getcpuclockid(pid)?;
+        let start = Duration::from(clock.now()?);
+        let (mut usage, mut response) = (Usage::default(), Vec::new());
+        loop {
+            let is_answered = if request.is_empty() {
+                self.socket.read_until(b'\n', &mut response).map(|_| true)
+            } else {
+                self.socket.get_mut().write(request).map(|sent| {
+                    request = &request[sent..];
+                    false
+                })
+            };
+            match is_answered {
+                Ok(true) => return Ok(response),
+                Ok(false) => {}
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    usage.poll(Duration::from(clock.now()?).saturating_sub(start))?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Returns how the process has ended.
@@ -132,13 +171,29 @@ impl Child {
     }
 }
 
+impl Usage {
+    /// Notes the time that the child has used so far. Fails if that is too much, or stands still.
+    fn poll(&mut self, used: Duration) -> io::Result<()> {
+        self.idle_polls = if used == self.used { self.idle_polls + 1 } else { 0 };
+        self.used = used;
+        if used > RENDER_TIME_MAX.as_duration() {
+            Err(ErrorKind::QuotaExceeded.into())
+        } else if self.idle_polls >= IDLE_POLLS_MAX {
+            Err(ErrorKind::TimedOut.into())
+        } else {
+            Ok(())
+        }
+    }
+}
+
 /// Runs `quorumctl __templates`: serves the requests of the process `parent`, and ends with it.
 pub fn serve_templates(parent: u32) -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     if Pid::as_raw(getppid()).cast_unsigned() != parent {
         return Err(io::Error::other("only `quorumctl files` can start this command"));
     }
-    limit(Resource::Data, RENDER_MEMORY_BYTES_MAX)?;
+    // The whole stack of a thread counts as data, even its unused part.
+    limit(Resource::Data, RENDER_MEMORY_BYTES_MAX + STACK_BYTES as u64)?;
     // A core dump would contain secrets. Unlike 0, a limit of 1 also stops one that goes to a pipe.
     limit(Resource::Core, 1)?;
 
@@ -156,7 +211,7 @@ pub fn serve_templates(parent: u32) -> io::Result<()> {
         let work = move || respond(request.job, &request.template, &inputs);
         let worker = thread::Builder::new().stack_size(STACK_BYTES).spawn(work)?;
         let response = worker.join().map_err(|_| io::Error::other("minijinja has panicked"))?;
-        write_line(&mut io::stdout(), &response)?;
+        io::stdout().write_all(&to_line(&response)?)?;
     }
     Ok(())
 }
@@ -167,10 +222,7 @@ fn respond(job: Job, text: &str, inputs: &Arc<Inputs>) -> Response {
             errors if errors.is_empty() => Ok(String::new()),
             errors => Err(errors),
         },
-        Job::Render => match template::render(text, inputs) {
-            Ok(content) => Ok(String::from_utf8_lossy(&content).into_owned()),
-            Err(error) => Err(vec![error]),
-        },
+        Job::Render => template::render(text, inputs).map_err(|error| vec![error]),
     }
 }
 
@@ -179,8 +231,24 @@ fn limit(resource: Resource, most: u64) -> io::Result<()> {
     Ok(setrlimit(resource, Rlimit { current: most, maximum: most })?)
 }
 
-fn write_line(to: &mut impl Write, message: &impl Serialize) -> io::Result<()> {
+fn to_line(message: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
-    to.write_all(&line)
+    Ok(line)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, ErrorKind, Usage};
+
+    #[test]
+    fn a_starved_child_goes_on_but_a_busy_or_stopped_one_does_not() {
+        let first_failure = |per_poll: Duration| {
+            let mut usage = Usage::default();
+            (1..1_000).find_map(|poll| Some((poll, usage.poll(per_poll * poll).err()?.kind())))
+        };
+        assert_eq!(first_failure(Duration::from_millis(1)), None);
+        assert_eq!(first_failure(Duration::from_secs(1)), Some((11, ErrorKind::QuotaExceeded)));
+        assert_eq!(first_failure(Duration::ZERO), Some((10, ErrorKind::TimedOut)));
+    }
 }

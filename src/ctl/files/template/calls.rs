@@ -1,14 +1,14 @@
 //! Checks the arguments of filters, tests and methods before minijinja calls them.
 //!
 //! The first argument is the value before the `|`, the `is` or the dot. No argument may be
-//! undefined or contain an undefined value, unless it is listed here.
+//! undefined or contain an undefined value, and no filter accepts `none`, unless it is listed here.
 
-use minijinja::value::{Kwargs, from_args};
+use minijinja::value::{Kwargs, ValueKind, from_args};
 use minijinja::{Error, State, Value};
 
 use super::comparisons::{check_kinds, check_operator, check_order, operator_of};
 use super::refused;
-use super::undefined::{all_defined, defined};
+use super::undefined::{all_defined, defined, not_none};
 
 /// Filters that pass items on, or read one attribute of each. A later filter can then remove or
 /// replace the undefined ones.
@@ -23,8 +23,15 @@ pub(super) type Check = fn(&mut State, &str, &[Value]) -> Result<(), Error>;
 pub(super) fn check_filter(state: &mut State, name: &str, all: &[Value]) -> Result<(), Error> {
     let (arguments, options): (&[Value], Kwargs) = from_args(all)?;
     let Some((items, arguments)) = arguments.split_first() else { return Ok(()) };
-    if matches!(name, "d" | "default") {
-        return Ok(());
+    match name {
+        "d" | "default" => return Ok(()),
+        "bool" | "pprint" | "string" | "tojson" => {}
+        "float" | "int" if !arguments.is_empty() || options.has("default") => {}
+        "chain" | "join" | "zip" => all.iter().try_for_each(not_none)?,
+        "urlencode" if items.kind() == ValueKind::Map => {
+            items.try_iter()?.try_for_each(|name| not_none(&items.get_item(&name)?))?;
+        }
+        _ => not_none(items)?,
     }
     if !PASSING_FILTERS.split(' ').any(|it| it == name) {
         return all.iter().try_for_each(|argument| all_defined(state, argument));
@@ -90,6 +97,7 @@ pub(super) fn check_method(state: &mut State, name: &str, all: &[Value]) -> Resu
         ("get", [_, key, _]) => std::slice::from_ref(key),
         ("cycle", _) => &[],
         ("count", _) => all,
+        ("join", [_, items]) if items.is_none() => return not_none(items),
         _ => all.get(1..).unwrap_or_default(),
     };
     checked.iter().try_for_each(|argument| all_defined(state, argument))

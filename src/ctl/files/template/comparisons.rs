@@ -8,7 +8,7 @@ use minijinja::{Error, State, Value, tests};
 
 use super::conversions::parse_bool;
 use super::refused;
-use super::undefined::{all_defined, defined};
+use super::undefined::{all_defined, defined, not_none};
 
 const CONVERT: &str = "convert the text with `| int` or `| float`";
 
@@ -38,6 +38,7 @@ pub(super) fn check_operator(state: &State, operator: &str, all: &[Value]) -> Re
         ("*", _) if all.iter().any(is_plain_number) => {
             Err(refused(format!("cannot multiply a number as text: {CONVERT}")))
         }
+        ("for", [items, ..]) => not_none(items),
         ("~", _) => all.iter().try_for_each(|operand| all_defined(state, operand)),
         ("==", [left, right]) => check_equality(state, left, right),
         ("<", [left, right]) => check_comparison(left, right),

@@ -122,8 +122,9 @@ pub(super) fn check_of<'a>(step: &Instruction<'a>) -> Option<(&'a str, &'a str, 
             _ => ("<", 2),
         },
         I::BuildMap(pairs) => ("{}", 2 * pairs),
-        I::GetItem => ("", 1),
-        I::Slice => ("", 3),
+        I::FastRecurse | I::PushLoop(_) => ("for", 1),
+        I::GetItem => ("", 2),
+        I::Slice => ("for", 4),
         _ => return None,
     };
     Some((OPERATOR, operator, Some(count)))

@@ -191,7 +191,7 @@ fn refused_templates(templates: &[String]) -> Vec<String> {
     let mut wrong = Vec::new();
     let mut refused = Vec::new();
     for (template, expected) in templates.iter().zip(results) {
-        match (render(template, &inputs).map(|it| String::from_utf8(it).unwrap()), expected) {
+        match (render(template, &inputs), expected) {
             (Ok(found), Some(expected)) if found == expected => {}
             (Ok(found), expected) => wrong.push(format!("{template}: {found:?}, not {expected:?}")),
             (Err(error), Some(_)) => refused.push(format!("{template}: {error}")),

@@ -34,6 +34,7 @@ use minijinja_contrib::pycompat;
 use quorumd_base::limits;
 use quorumd_support::os::decode_text;
 
+use super::content::within_limit;
 use super::inputs::{Inputs, Listed};
 
 /// minijinja wants a name for each template.
@@ -80,21 +81,18 @@ pub(super) fn check(text: &str, inputs: &Arc<Inputs>) -> Vec<String> {
 }
 
 /// Renders the template `text`.
-pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<Vec<u8>, String> {
-    let output = evaluate(text, inputs).map_err(|error| message(&error))?;
-    if output.len() > limits::RENDERED_BYTES_MAX {
-        return Err(format!("it makes more than {} bytes", limits::RENDERED_BYTES_MAX));
-    }
-    Ok(output.into_bytes())
+pub(super) fn render(text: &str, inputs: &Arc<Inputs>) -> Result<String, String> {
+    within_limit(evaluate(text, inputs, limits::RENDER_FUEL).map_err(|error| message(&error))?)
 }
 
-fn evaluate(text: &str, inputs: &Arc<Inputs>) -> Result<String, Error> {
+fn evaluate(text: &str, inputs: &Arc<Inputs>, steps: u64) -> Result<String, Error> {
     // Rewriting could hide a syntax error, or change its message.
     machinery::parse(text, NAME, syntax())?;
     let text = guards::without_constants(&line_breaks::with_markers(text)?)?;
     let instructions = guards::with_checks(&compile(&text)?);
 
-    let (environment, blocks) = (environment(inputs), BTreeMap::new());
+    let (mut environment, blocks) = (environment(inputs), BTreeMap::new());
+    environment.set_fuel(Some(steps));
     let mut content = String::new();
     let output = &mut machinery::make_string_output(&mut content);
     machinery::eval(&environment, &instructions, context! {}, &blocks, output, AutoEscape::None)?;
@@ -118,7 +116,6 @@ fn environment<'a>(inputs: &Arc<Inputs>) -> Environment<'a> {
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
     // An error then names the value that is undefined.
     environment.set_debug(true);
-    environment.set_fuel(Some(limits::RENDER_FUEL));
     environment.set_formatter(|output, state, value| {
         undefined::all_defined(state, value)?;
         minijinja::escape_formatter(output, state, value)
