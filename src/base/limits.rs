@@ -330,9 +330,9 @@ pub const RENDERED_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum number of steps of a template, including the checks of its operands: enough for some
 /// thousand keys with a hundred operations each, and done in well under a second.
 pub const RENDER_FUEL: u64 = 6_000_000;
-/// Maximum memory in bytes of the process that renders templates, including its stack.
+/// Maximum memory in bytes of the process that renders templates, without its stack.
 pub const RENDER_MEMORY_BYTES_MAX: u64 = 512 * 1024 * 1024;
-/// Maximum time to parse and render one template.
+/// Maximum processor time to parse and render one template.
 pub const RENDER_TIME_MAX: Span = Span::from_secs(10);
 /// Maximum length of a template in bytes.
 pub const TEMPLATE_BYTES_MAX: usize = 256 * 1024;
