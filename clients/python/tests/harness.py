@@ -78,6 +78,17 @@ def members_only(row: str) -> Callable[[T], T]:
     return cast(Callable[[T], T], unittest.skipIf(differs(row), f"members only: {row}"))
 
 
+def renewing(client: quorumd.Client) -> quorumd.Client:
+    """Returns a client that locks as `with_pid()` does behind an agent, even on a member."""
+
+    async def refuse(_: object) -> None:
+        return None
+
+    client = client.with_pid()
+    vars(client._twin._daemon)["unless_agent"] = refuse
+    return client
+
+
 def _reserve_address() -> str:
     # A socket that is bound and does not listen keeps the port for the daemon.
     port = _at_exit.enter_context(socket.socket())

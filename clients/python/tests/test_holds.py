@@ -8,7 +8,7 @@ from unittest import mock
 from urllib.parse import urlencode
 
 import quorumd
-from harness import ODD_NAMES, PATIENCE, Case, members_only, some, stopped, until
+from harness import ODD_NAMES, PATIENCE, Case, members_only, renewing, some, stopped, until
 from quorumd._call import Call
 
 
@@ -65,23 +65,25 @@ class Holds(Case):
         until(lambda: not self.leases())
 
     def test_a_queue_entry_whose_answer_is_lost_is_revoked_or_found_again(self) -> None:
-        options = quorumd.HoldOptions(ttl=3600, info=self.name, outlives_process=True)
-        self.assertRaises(quorumd.Broken, quorumd.Client(self.proxy(0)).lock, self.name, **options)
-        with quorumd.Client(self.proxy(0), retry_for=PATIENCE).lock(self.name, **options) as hold:
+        options = quorumd.HoldOptions(ttl=3600, info=self.name)
+        client = renewing(quorumd.Client(self.proxy(0)))
+        self.assertRaises(quorumd.Broken, client.lock, self.name, **options)
+        client = renewing(quorumd.Client(self.proxy(0), retry_for=PATIENCE))
+        with client.lock(self.name, **options) as hold:
             until(lambda: self.leases() == [hold.lease])
 
-    def test_a_lock_that_the_program_renews_takes_two_writes(self) -> None:
-        client = quorumd.Client(self.node.socket)
+    def test_a_lock_that_names_its_process_takes_two_writes(self) -> None:
+        client = renewing(quorumd.Client(self.node.socket))
         with mock.patch.object(Call, "_head", autospec=True, side_effect=Call._head) as head:
             for take in client.lock, client.lead:
-                take(self.name, ttl=PATIENCE, outlives_process=True).release()
+                take(self.name, ttl=PATIENCE).release()
         calls = [it.args[0] for it in head.mock_calls if it.args[0]._daemon is client._twin._daemon]
         writes = [call._method for call in calls if not call._path.endswith("/keepalive")]
         self.assertEqual([it for it in writes if it != "GET"], ["POST", "DELETE"] * 2)
 
-    def test_a_waiter_that_renews_its_lease_keeps_its_place_over_a_restart(self) -> None:
+    def test_a_waiter_that_names_its_process_keeps_its_place_over_a_restart(self) -> None:
         with self.other.lock(self.name):
-            first = self.client.acquire(self.name, ttl=PATIENCE, outlives_process=True)
+            first = renewing(self.client).acquire(self.name, ttl=PATIENCE)
             second = self.other.acquire(self.name)
             with self.node.down(signal.SIGTERM):
                 pass
@@ -90,11 +92,17 @@ class Holds(Case):
             self.client.put(self.name, "", lease=hold.lease, fence=hold.fence())
         self.assertIsNone(self.other.get(self.name))
 
-    def test_a_waiter_that_renews_its_lease_can_be_sent_away(self) -> None:
+    def test_a_waiter_that_names_its_process_can_be_sent_away(self) -> None:
         with self.other.lock(self.name):
-            waiter = self.client.acquire(self.name, wait=PATIENCE, outlives_process=True)
+            waiter = renewing(self.client).acquire(self.name, wait=PATIENCE)
             self.other.release_lock(self.name, self.other.lock_view(self.name).waiters[0].token)
             self.assertRaises(quorumd.Broken, waiter.held)
+
+    def test_a_waiter_that_hears_nothing_stops_renewing(self) -> None:
+        with self.other.lock(self.name):
+            waiter = renewing(self.client).acquire(self.name, ttl=2, info=self.name)
+        with waiter:
+            until(lambda: not self.leases())
 
     def test_a_release_by_an_operator_is_reported_in_every_way(self) -> None:
         losses = queue.Queue[quorumd.Loss]()

@@ -43,10 +43,21 @@ class Processes(Case):
                 await expect(lines, deadline)
                 sys.exit()
             quorumd._call.Lines.expect = exit_instead
-            client.lock(name, ttl=3600, info=name, outlives_process=True)
+            client.with_pid().lock(name, ttl=3600, info=name)
         """)
         self.assertEqual(process.wait(PATIENCE), 0)
         until(lambda: not self.leases())
+
+    def test_a_killed_waiter_leaves_the_queue_at_once(self) -> None:
+        with self.other.lock(self.name):
+            process = self.program("""
+                default = client.acquire(name, ttl=3600)
+                outliving = client.with_pid().acquire(name, ttl=3600, outlives_process=True)
+                input()
+            """)
+            until(lambda: len(self.other.lock_view(self.name).waiters) == 2)
+            process.kill()
+            until(lambda: not self.other.lock_view(self.name).waiters)
 
     def test_a_signal_handler_can_release(self) -> None:
         holder = self.program("""

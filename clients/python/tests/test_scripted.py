@@ -13,7 +13,7 @@ import unittest
 from unittest import mock
 
 import quorumd
-from harness import PATIENCE, document, refusal, serve, some, until
+from harness import PATIENCE, document, refusal, renewing, serve, some, until
 
 
 def stream(*messages: object) -> bytes:
@@ -55,11 +55,25 @@ class Scripted(unittest.TestCase):
     def test_a_member_that_refuses_to_create_the_lease_gets_two_requests_instead(self) -> None:
         lease = document(lease="1f", ttl_ms=600_000, valid_for_ms=500_000, bind="none", revision=1)
         held = stream({"state": "held", "token": 2, "valid_for_ms": 500_000})
-        client = self.client(refusal(400, "invalid_request"), lease, held, lease).with_pid()
-        with client.lock("a", ttl=600, outlives_process=True) as hold:
+        client = self.client(refusal(400, "invalid_request"), lease, held, lease)
+        with renewing(client).lock("a", ttl=600) as hold:
             self.assertEqual((hold.lease, hold.token), ("1f", 2))
         paths = [request.split()[1].split(b"?")[0] for request in self.requests[:3]]
         self.assertEqual(paths, [b"/v1/locks/a", b"/v1/leases", b"/v1/locks/a"])
+
+    def test_an_entry_that_may_exist_is_revoked_although_older_members_refuse(self) -> None:
+        invalid = refusal(400, "invalid_request")
+        held = stream({"state": "held", "token": 2, "lease": "1f"})
+        client = renewing(self.client(b"", invalid, invalid, held, document()))
+        self.assertRaises(quorumd.Broken, client.lock, "a", ttl=600)
+        until(lambda: self.requests[-1].startswith(b"DELETE /v1/leases/1f"))
+
+    def test_a_waiter_does_not_queue_behind_an_entry_that_it_may_have(self) -> None:
+        waiting = stream({"state": "waiting", "token": 2, "lease": "1f", "position": 1})
+        answers = b"", refusal(400, "invalid_request"), waiting, document()
+        renewing(self.client(*answers, retry_for=PATIENCE)).acquire("a", ttl=600).close()
+        keys = re.findall(rb"idempotency-key: (\w+)", b"".join(self.requests[:3]))
+        self.assertEqual(keys, keys[:1] * 3)
 
     def test_a_standby_that_is_woken_requests_its_step_without_a_pause(self) -> None:
         held = refusal(409, "lock_held")

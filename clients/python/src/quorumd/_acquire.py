@@ -165,10 +165,9 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
     async def _grant(self, retry_for: float) -> OwnLease:
         lease = OwnLease(self._daemon, self._ttl, is_bound=self._is_bound)
         lease.end_with(self)
-        entry = self._call(
-            "self" if self._daemon.sends_pid and self._is_bound else None,
-            {"bind": "none", "ttl": duration_text(self._ttl), "info": self._info},
-        )
+        # This entry outlasts its stream. Without `pid`, a killed waiter would block the queue.
+        fields = {"bind": "none", "ttl": duration_text(self._ttl), "info": self._info}
+        entry = self._call("self", fields) if self._daemon.sends_pid and self._is_bound else None
         self._requested = lease
         lines = self._lines = await lease.grant(self._info, retry_for, entry)
         self._lease, self._requested = lease, None
@@ -229,6 +228,8 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         state = message.get("state")
         if state == "waiting":
             self._failing_since = NEVER
+            if self._lease and self._keeps_entry:
+                self._lease.renew_for_one_ttl()
             before, self._last = self._last, decode(Waiting, message)
             return None if before == self._last else self._last
         if state in HOLDING:

@@ -175,11 +175,10 @@ class Call:
 
     async def fetch(self, deadline: float = NEVER) -> bytes:
         """Returns the body of a successful response."""
-        return await self._retrying(self._once, deadline)
+        return await self.retrying(self._once, deadline)
 
-    async def _retrying(
-        self, attempt: Callable[[float, float], Awaitable[T]], deadline: float
-    ) -> T:
+    async def retrying(self, attempt: Callable[[float, float], Awaitable[T]], deadline: float) -> T:
+        """Repeats `attempt`, which takes a timeout and a deadline, after transient errors."""
         give_up, pause = now() + self._retry_for, pauses()
         unknown: Error | None = None
         key_expires = NEVER
@@ -229,12 +228,9 @@ class Call:
             await lines.accepted(NEVER)
         return lines
 
-    async def stream_with_lease(self) -> tuple[Lines, str]:
-        """Requests a stream, with retries. Also returns the lease that its first message names."""
+    async def stream_with_lease(self, timeout: float, deadline: float) -> tuple[Lines, str]:
+        """Requests a stream once. Also returns the lease that its first message names."""
         self.headers["accept"] = "application/x-ndjson"
-        return await self._retrying(self._stream_with_lease_once, NEVER)
-
-    async def _stream_with_lease_once(self, timeout: float, deadline: float) -> tuple[Lines, str]:
         deadline = min(deadline, now() + timeout + ANSWER_GRACE)
         lines = Lines(await self._send(timeout, deadline), deadline)
         with _closed_on_failure(lines.response.connection):

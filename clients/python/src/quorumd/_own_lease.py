@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from ._call import Call, Daemon, Lines, random_key
 from ._codec import duration_text
-from ._errors import Error, LeaseNotFound, LockHeld
+from ._errors import Broken, Error, LeaseNotFound, LockHeld
 from ._exec import bound_leases, left_behind
 from ._wait import NEVER, Wakeup, block, in_thread, now, sleep_until, unless_returned
 from .messages import KeepaliveAnswer, LeaseAnswer, LeaseView
@@ -49,6 +49,7 @@ class OwnLease:
         """Behind an agent, a lease can be neither: a thread renews it in place of the daemon."""
         self._needs_renewer = True
         self._renewer: Wakeup | None = None
+        self._renew_until = NEVER
         self.children: list[Child] = []
         """The commands that must end before the lease does."""
         self._pid = os.getpid()
@@ -93,21 +94,39 @@ class OwnLease:
 
     async def _enter(self, entry: Call, retry_for: float) -> Lines | None:
         """Returns None if the request is refused as invalid, as every member of 0.8.0 does."""
+        unknown_until = 0.0
+
+        async def attempt(timeout: float, deadline: float) -> tuple[Lines, str]:
+            nonlocal unknown_until
+            # An interruption leaves the outcome unknown too.
+            applied = "maybe"
+            try:
+                return await entry.stream_with_lease(timeout, deadline)
+            except Error as error:
+                applied = error.applied
+                if error.code == "invalid_request" and now() < unknown_until:
+                    # A newer member may have created the entry, which lasts for one TTL.
+                    raise Broken(f"an earlier attempt may have been applied: {error}") from error
+                raise
+            finally:
+                if applied != "no":
+                    unknown_until = now() + self.ttl
 
         async def repeat(patience: float) -> str:
-            lines, lease = await entry.within(retry_for=patience).stream_with_lease()
+            lines, lease = await entry.within(retry_for=patience).retrying(attempt, NEVER)
             lines.close()
             return lease
 
         entry.write(random_key(), retry_for=retry_for)
         self._repeat_grant = repeat
         try:
-            lines, self.id = await entry.stream_with_lease()
+            lines, self.id = await entry.retrying(attempt, NEVER)
         except Error as error:
             if error.code != "invalid_request":
                 raise
             self._repeat_grant = None
             return None
+        self.renew_for_one_ttl()
         return lines
 
     async def _request(self, info: str | None, retry_for: float) -> str:
@@ -138,6 +157,8 @@ class OwnLease:
                 await wakeup.wait(due)
             if not self._needs_renewer:
                 return
+            if now() >= self._renew_until:
+                continue
             try:
                 await self.confirm(NEVER)
             except LeaseNotFound:
@@ -145,6 +166,14 @@ class OwnLease:
                 return
             except Error as error:
                 _log.debug("lease %s was not renewed: %s", self.id, error)
+
+    def renew_for_one_ttl(self) -> None:
+        """Pauses the thread's renewals after one TTL, unless this is called again.
+
+        A waiter that hears nothing may have been granted the lock, and must not keep it without
+        knowing.
+        """
+        self._renew_until = now() + self.ttl
 
     def stop_renewer(self) -> None:
         """Ends the thread at once, so that a loop over short locks does not pile threads up."""
