@@ -60,9 +60,34 @@ fn a_process_that_does_not_respond_is_replaced() {
     write_templates(&node.home, "");
     let service = Service::start(node);
     change(node, "1");
-    signal(only_child(&service.process), Signal::STOP);
+    let stopped = only_child(&service.process);
+    signal(stopped, Signal::STOP);
     change(node, "2");
-    service.until_logged("cannot render", "it takes more than 10s");
+    assert_ne!(only_child(&service.process), stopped);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_template_that_keeps_the_processor_busy_fails_alone() {
+    let cluster = start(1, ENTRIES);
+    let node = &cluster.nodes[0];
+    let doubling = "{% set a = [a, a] %}".repeat(50);
+    write_templates(&node.home, &format!("{{% set a = 1 %}}{doubling}{{{{ a }}}}"));
+    put(node, "1");
+    let (status, text) = once(node);
+    assert!(status == 1 && text.contains("more than 10s of processor time"), "{text}");
+    assert!(has_rendered(node, "1"));
+}
+
+#[test]
+fn the_stack_takes_nothing_from_the_memory_of_a_template() {
+    let cluster = start(1, ENTRIES);
+    let node = &cluster.nodes[0];
+    // This needs four copies of 105 MiB at once.
+    write_templates(&node.home, "{% set a = 'a' | indent(105 * 1024 * 1024, true) %}");
+    put(node, "1");
+    let (status, text) = once(node);
+    assert_eq!(status, 0, "{text}");
 }
 
 #[test]
