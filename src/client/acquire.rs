@@ -92,8 +92,8 @@ pub struct Acquiring {
     wanted: Wanted,
     /// When the caller began to wait.
     since: Instant,
-    /// True if a lease that this process renews is created together with its queue entry. A
-    /// supervisor needs its lease before it enters the queue.
+    /// True if a lease that this process renews is created together with its queue entry. Such
+    /// an entry outlasts its stream, so without `pid` a killed waiter blocks the queue for a TTL.
     enters_at_once: bool,
     /// Present if even the first request is repeated, with its key, until this waiter is dropped.
     persistence: Option<Arc<()>>,
@@ -236,7 +236,7 @@ impl Acquiring {
     }
 
     async fn entered(mut self) -> Result<Self, Error> {
-        self.enters_at_once = true;
+        self.enters_at_once = self.names_pid();
         self.enter().await.map(|()| self)
     }
 
@@ -368,11 +368,15 @@ impl Acquiring {
         Ok(())
     }
 
+    fn names_pid(&self) -> bool {
+        self.client.sends_pid && !self.outlives_process()
+    }
+
     fn entry_request(&self, ttl: Option<Duration>) -> Result<EntryRequest, Error> {
         let ttl = ttl.unwrap_or(TTL_DEFAULT);
-        let names_pid = self.client.sends_pid && !self.outlives_process();
+        let pid = self.names_pid().then_some("self");
         let idempotency_key = Some(IdempotencyKey::random());
-        let call = self.call(None, Some(ttl))?.query_some("pid", names_pid.then_some("self"));
+        let call = self.call(None, Some(ttl))?.query_some("pid", pid);
         let call = call.write(&WriteOptions { idempotency_key, ..WriteOptions::default() });
         let persistence = self.persistence.as_ref().map(Arc::downgrade).unwrap_or_default();
         Ok(EntryRequest { call, ttl, persistence })
@@ -452,12 +456,18 @@ impl Acquiring {
         let entry = self.entry();
         let lines = entry.lines.as_mut().expect("`next` has just checked this");
         let read = tokio::select! {
-            read = lines.next_different() => read,
+            read = lines.next() => read,
             never = &mut entry.renewals => match never {},
         };
         match read {
             Ok(Some(line)) => match message(&line)? {
                 PlaceMessage::Waiting { position, holders, holder_count, .. } => {
+                    if entry.outlasts_streams {
+                        entry.lease.renew_for_one_ttl();
+                    }
+                    if lines.repeats(&line) {
+                        return Ok(None);
+                    }
                     let holder_count = holder_count.unwrap_or(holders.len() as u64);
                     return Ok(Some(Turn::Waiting { position, holders, holder_count }));
                 }

@@ -38,7 +38,7 @@ const SCAN_GRACE: Duration = Duration::from_secs(30);
 /// A client of one daemon. It is cheap to clone, and all clones share their connections.
 #[derive(Clone)]
 pub struct Client {
-    connections: Arc<Connections>,
+    pub(super) connections: Arc<Connections>,
     priority: Priority,
     pub(super) sends_pid: bool,
     takes_over: bool,

@@ -29,10 +29,12 @@ const REPEAT_AFTER: Duration = Duration::from_millis(200);
 /// then expires, as after a crash. [`Candidate::leave`] hands over at once.
 #[derive(Debug)]
 pub struct Candidate {
-    client: Client,
+    pub(super) client: Client,
     name: Bytes,
     value: Option<Bytes>,
     random_id: u128,
+    /// True if a `DELETE` with this id was sent. It may not have arrived yet.
+    has_left: bool,
     /// The task of the last [`Leadership`], which may still wait for a response.
     renewals: Option<JoinHandle<()>>,
 }
@@ -65,6 +67,7 @@ impl Client {
             name: Bytes::copy_from_slice(name.as_ref()),
             value: None,
             random_id: u128::from_le_bytes(random_bytes()),
+            has_left: false,
             renewals: None,
         }
     }
@@ -87,11 +90,15 @@ impl Candidate {
     }
 
     async fn step_with(
-        &self,
+        &mut self,
         length: Duration,
         ttl: Option<Duration>,
         wait: Duration,
     ) -> Result<Option<Step>, Error> {
+        // With a new id, a `DELETE` that arrives late cannot end this step.
+        if std::mem::take(&mut self.has_left) {
+            self.random_id = u128::from_le_bytes(random_bytes());
+        }
         let request = self.step_request(length, ttl);
 
         let give_up = BootInstant::now() + wait;
@@ -186,10 +193,8 @@ impl Candidate {
 
     pub(super) async fn hand_over(&mut self) -> Result<LeaveAnswer, Error> {
         self.finish_renewals().await;
-        let call = self.call(Method::DELETE);
-        // With a new id, a `DELETE` that arrives late cannot end a later step.
-        self.random_id = u128::from_le_bytes(random_bytes());
-        self.client.json(&call).await
+        self.has_left = true;
+        self.client.json(&self.call(Method::DELETE)).await
     }
 
     /// A renewal that arrived after the `DELETE` would join the queue again.

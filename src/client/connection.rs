@@ -96,6 +96,8 @@ pub(super) struct Connections {
     idle: Mutex<Vec<(Instant, Connection)>>,
     /// True if the latest response came from an agent.
     is_agent: AtomicBool,
+    /// True once a connection was opened.
+    was_reached: AtomicBool,
     newest_epoch: Mutex<SeenEpoch>,
 }
 
@@ -126,6 +128,7 @@ impl Connections {
             socket,
             idle: Mutex::new(Vec::new()),
             is_agent: AtomicBool::new(false),
+            was_reached: AtomicBool::new(false),
             newest_epoch: Mutex::default(),
         }
     }
@@ -218,6 +221,14 @@ impl Connections {
         }
     }
 
+    /// Fails if no connection was ever opened, and none can be opened now.
+    pub(super) async fn reach(&self) -> Result<(), Error> {
+        if !self.was_reached.load(Ordering::Relaxed) {
+            self.keep_idle(self.open().await?);
+        }
+        Ok(())
+    }
+
     async fn open(&self) -> Result<Connection, Error> {
         let stream = UnixStream::connect(&self.socket).await.map_err(|e| self.not_sent(e))?;
         let (sender, connection) = handshake(TokioIo::new(stream))
@@ -227,6 +238,7 @@ impl Connections {
             // The request on this connection gets the error too.
             let _ = connection.await;
         });
+        self.was_reached.store(true, Ordering::Relaxed);
         Ok(Connection { sender, driver })
     }
 
@@ -271,7 +283,7 @@ pub(super) struct Lines {
     buffer: BytesMut,
     /// Number of bytes at the start of the buffer that were searched and contain no end of line.
     searched: usize,
-    /// What [`Lines::next_different`] returned last.
+    /// What [`Lines::repeats`] was given last.
     last: Option<Bytes>,
     peeked: Option<Bytes>,
     pub(super) watches_pid: bool,
@@ -308,11 +320,15 @@ impl Lines {
     pub(super) async fn next_different(&mut self) -> Result<Option<Bytes>, Error> {
         loop {
             let line = self.next().await?;
-            if line.is_none() || line != self.last {
-                self.last.clone_from(&line);
+            if !line.as_ref().is_some_and(|line| self.repeats(line)) {
                 return Ok(line);
             }
         }
+    }
+
+    /// Returns true if the previous call had the same line.
+    pub(super) fn repeats(&mut self, line: &Bytes) -> bool {
+        self.last.replace(line.clone()).as_ref() == Some(line)
     }
 
     /// Returns the next bytes of the response, regardless of lines, or `None` at its end.

@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::acquire::RESUME_PAUSE;
 use super::call::{Call, Client, WriteOptions, message};
+use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
 use super::messages::{Applied, Code, HexId, PlaceMessage};
@@ -23,16 +24,23 @@ pub(super) struct EntryRequest {
 
 impl EntryRequest {
     /// Returns the new lease, and the stream with all its messages. Returns `None` if the request
-    /// is refused as invalid, as every member of 0.8.0 does.
+    /// is refused as invalid, and no earlier attempt can have left an entry.
     pub(super) async fn send(&self, client: &Client) -> Result<Option<(HexId, Lines)>, Error> {
-        let mut is_unknown = false;
+        // When an entry from an attempt with an unknown outcome has expired.
+        let mut unknown_until = BootInstant::default();
         loop {
             let error = match self.send_once(client).await {
                 Ok(entered) => return Ok(Some(entered)),
                 Err(error) => error,
             };
-            is_unknown |= error.applied() == Applied::Maybe;
-            if error.is_transient() && self.persistence.strong_count() > 0 {
+            if error.applied() == Applied::Maybe {
+                unknown_until = BootInstant::now() + self.ttl.min(REPEAT_WITHIN);
+            }
+            let is_unknown = !unknown_until.remaining().is_zero();
+            if is_refusal(&error) && !is_unknown {
+                return Ok(None);
+            }
+            if (error.is_transient() || is_refusal(&error)) && self.persistence.strong_count() > 0 {
                 sleep(RESUME_PAUSE).await;
                 continue;
             }
@@ -40,7 +48,7 @@ impl EntryRequest {
             if is_unknown {
                 tokio::spawn(self.clone().revoke_unknown(client.clone()));
             }
-            return if error.code() == Some(Code::InvalidRequest) { Ok(None) } else { Err(error) };
+            return Err(error);
         }
     }
 
@@ -73,7 +81,9 @@ impl EntryRequest {
                         let options = WriteOptions::retrying(self.ttl);
                         return client.revoke_lease(lease, &options).await;
                     }
-                    Err(error) if error.is_transient() => sleep(RESUME_PAUSE).await,
+                    Err(error) if error.is_transient() || is_refusal(&error) => {
+                        sleep(RESUME_PAUSE).await;
+                    }
                     Err(error) => return Err(error),
                 }
             }
@@ -81,4 +91,9 @@ impl EntryRequest {
         // After a failure, the lease expires by itself.
         let _ = timeout(self.ttl.min(REPEAT_WITHIN), revoking).await;
     }
+}
+
+/// Every member of 0.8.0 refuses the request, even if a newer one has applied it before.
+fn is_refusal(error: &Error) -> bool {
+    error.code() == Some(Code::InvalidRequest)
 }

@@ -18,7 +18,7 @@ use super::connection::Lines;
 use super::error::Error;
 use super::fence::Fence;
 use super::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, Remark, RevokeAnswer};
-use super::own_lease::{Lease, LeaseKind, OwnLease};
+use super::own_lease::{LEAVE_WITHIN, Lease, LeaseKind, OwnLease};
 
 /// The reasons for a loss that the client detects after requesting its queue entry again.
 const HOLDS_AGAIN: &str = "the place was released while the daemon did not answer";
@@ -222,6 +222,17 @@ impl Hold {
             HoldState { condition: Condition::Lost(loss), .. } => Some(loss),
             state => (state.valid_until.remaining() <= grace).then(|| expiry(&self.takeover)),
         }
+    }
+
+    /// Returns a loss if the cluster shows that others have released this lock. That leaves a bound
+    /// lease alive, so its revocation would not tell, and the message may still be in a buffer.
+    pub(super) async fn unreported_loss(&self) -> Option<Loss> {
+        if self.lease.ends_with_entry {
+            return None;
+        }
+        let view = timeout(LEAVE_WITHIN, self.client.lock_view(self.name())).await.ok()?.ok()?;
+        let holds = view.holders.iter().any(|holder| holder.token == self.token());
+        (!holds).then(|| Loss::Reported { reason: "the place was released".to_owned() })
     }
 
     /// Waits until [`loss_within`](Self::loss_within) returns a loss.

@@ -23,8 +23,10 @@ pub struct Mirror {
     /// True if a state was delivered, and is not stale.
     is_current: bool,
     stale_after: Duration,
-    /// When the state becomes stale, unless the watch resumes before.
-    stale_at: Option<BootInstant>,
+    /// When the last message was read.
+    heard_at: BootInstant,
+    /// When the watch broke, unless it has resumed since then.
+    interrupted_at: Option<BootInstant>,
 }
 
 /// The keys of a [`Mirror`] at one revision.
@@ -51,7 +53,8 @@ impl Client {
             snapshot: Some(BTreeMap::new()),
             is_current: false,
             stale_after: STALE_AFTER,
-            stale_at: None,
+            heard_at: BootInstant::now(),
+            interrupted_at: None,
         }
     }
 }
@@ -67,29 +70,40 @@ impl Mirror {
     /// current again. This future may be dropped at any time.
     pub async fn next(&mut self) -> Result<&MirrorState, Error> {
         loop {
-            let stale_at = self.stale_at;
+            let stale_at = self.stale_at();
             let step = tokio::select! {
                 biased;
-                step = self.watch.step() => step?,
-                () = stale_at.unwrap_or_default().reached(), if stale_at.is_some() => {
+                step = self.watch.step() => Some(step?),
+                () = stale_at.unwrap_or_default().reached(), if stale_at.is_some() => None,
+            };
+            // After a pause or a suspend, a message may have waited in a buffer for any time.
+            let now = BootInstant::now();
+            match step.filter(|_| stale_at.is_none_or(|stale_at| now < stale_at)) {
+                None => {
                     // A resumed watch would not say when it has caught up.
                     self.watch.start_over();
-                    (self.state.stale, self.is_current, self.stale_at) = (true, false, None);
+                    (self.state.stale, self.is_current) = (true, false);
                     return Ok(&self.state);
                 }
-            };
-            match step {
-                WatchStep::Interrupted(_) if self.is_current => {
-                    self.stale_at.get_or_insert(BootInstant::now() + self.stale_after);
+                Some(WatchStep::Interrupted(_)) => {
+                    self.interrupted_at.get_or_insert(now);
                 }
-                WatchStep::Interrupted(_) => {}
-                WatchStep::Message(message) => {
+                Some(WatchStep::Message(message)) => {
+                    self.heard_at = now;
                     if self.apply(message) {
                         return Ok(&self.state);
                     }
                 }
             }
         }
+    }
+
+    /// Returns when a current state becomes stale. Silence counts as an interruption, even while
+    /// this process does not run.
+    fn stale_at(&self) -> Option<BootInstant> {
+        let silent_at = self.heard_at + self.watch.silence_max;
+        let since = self.interrupted_at.map_or(silent_at, |at| at.min(silent_at));
+        self.is_current.then_some(since + self.stale_after)
     }
 
     /// Returns true if the message completes a new state.
@@ -101,7 +115,7 @@ impl Mirror {
                 self.snapshot.get_or_insert_default().extend(pairs);
             }
             WatchMessage::Synced { revision, .. } => {
-                self.stale_at = None;
+                self.interrupted_at = None;
                 if let Some(values) = self.snapshot.take() {
                     self.state = MirrorState { values, revision, stale: false };
                     self.is_current = true;
@@ -125,5 +139,29 @@ impl Mirror {
             | WatchMessage::Unknown => {}
         }
         false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorumd_testkit::scripted_daemon::{ScriptedDaemon, StreamHandle};
+
+    use super::*;
+    use crate::cancel_test::in_turn;
+
+    #[tokio::test]
+    async fn a_change_that_has_waited_through_a_pause_is_not_current() {
+        let (stream, open) = StreamHandle::new();
+        stream.line(r#"{"type":"synced","revision":4,"epoch":1}"#);
+        stream.line(r#"{"type":"changes","revision":5,"events":[]}"#);
+        let next = in_turn(vec![open]);
+        let daemon = ScriptedDaemon::start(move |_| next());
+        let mut mirror = Client::new(&daemon.socket).mirror("").with_stale_after(Duration::ZERO);
+        assert!(!mirror.next().await.unwrap().stale);
+
+        mirror.watch.silence_max = Duration::from_millis(50);
+        std::thread::sleep(mirror.watch.silence_max);
+        let state = mirror.next().await.unwrap();
+        assert_eq!((state.revision, state.stale), (4, true));
     }
 }

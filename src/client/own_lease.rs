@@ -1,9 +1,10 @@
 //! The lease under which this process holds a lock or an election, or waits for one.
 
 use std::convert::Infallible;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use quorumd_base::lock;
 use quorumd_base::timing::{confirmation_interval, renewal_interval};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -50,6 +51,8 @@ pub(super) struct Lease {
     pub(super) ttl: Duration,
     pub(super) kind: LeaseKind,
     revoker: Arc<OnceLock<Revoker>>,
+    /// When the regular renewals pause. `None`: never.
+    renew_until: Arc<Mutex<Option<BootInstant>>>,
 }
 
 /// Who renews a lease, and how it ends.
@@ -99,6 +102,7 @@ impl OwnLease {
             {
                 let mut own = Self::new(client, id, entry.ttl, kind);
                 own.ends_with_entry = true;
+                own.renew_for_one_ttl();
                 return Ok((own, Some(lines)));
             }
             Ok((grant(kind).await?, None))
@@ -138,7 +142,8 @@ impl OwnLease {
     }
 
     fn new(client: Client, id: HexId, ttl: Duration, kind: LeaseKind) -> Self {
-        let lease = Lease { client, id, ttl, kind, revoker: Arc::default() };
+        let (revoker, renew_until) = Default::default();
+        let lease = Lease { client, id, ttl, kind, revoker, renew_until };
         let mut renewer = JoinSet::new();
         if kind == LeaseKind::Background {
             let lease = lease.clone();
@@ -157,8 +162,15 @@ impl OwnLease {
         }
     }
 
-    /// Leaves the renewals to the caller.
+    /// Pauses the renewals after one TTL, unless this is called again. A waiter that hears nothing
+    /// may have been granted the lock, and must not keep it without knowing.
+    pub(super) fn renew_for_one_ttl(&self) {
+        *lock(&self.lease.renew_until) = Some(BootInstant::now() + self.lease.ttl);
+    }
+
+    /// Leaves the renewals to the caller, without a time limit.
     pub(super) fn stop_renewer(&mut self) {
+        *lock(&self.lease.renew_until) = None;
         self.renewer.abort_all();
     }
 
@@ -277,6 +289,9 @@ impl Lease {
         loop {
             let result = tokio::select! {
                 _ = due.tick(), if open.len() < OPEN_CONFIRMATIONS_MAX => {
+                    if lock(&self.renew_until).is_some_and(|until| until.remaining().is_zero()) {
+                        continue;
+                    }
                     // Keepalives wait for a leader, but a stopping daemon may have extended the
                     // lease. Only a keepalive can tell that the lease has ended.
                     let may_be_extended = !self.is_bound() && !self.client.is_behind_agent();

@@ -7,9 +7,9 @@ use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::acquire::{AcquireOptions, Acquiring, Turn};
+use super::acquire::{AcquireOptions, Acquiring, RESUME_PAUSE, Turn};
 use super::call::Client;
 use super::candidate::Candidate;
 use super::error::Error;
@@ -19,6 +19,9 @@ use super::messages::Code;
 use super::own_lease::LEAVE_WITHIN;
 use super::timing::Timing;
 
+/// A daemon that was never reached gets this long to start. After that, its path is probably wrong.
+const REACH_WITHIN: Duration = Duration::from_secs(5);
+
 impl Client {
     /// Waits for a lock, runs `work` for any length of time, and releases the lock.
     ///
@@ -26,7 +29,8 @@ impl Client {
     /// The result is then [`Error::Lost`], as it is if `work` has returned after a loss. Tasks and
     /// threads that `work` has started are not stopped.
     ///
-    /// Only `options.wait` limits the wait, even while the daemon is down or has no leader.
+    /// Only `options.wait` limits the wait, even while the daemon is down or has no leader. But if
+    /// this client has never reached its daemon, this fails with [`Error::Connect`] after 5 s.
     /// Dropping this future drops the work, and then releases the lock or leaves the queue.
     pub async fn run_locked<T>(
         &self,
@@ -34,6 +38,7 @@ impl Client {
         options: &AcquireOptions,
         work: impl AsyncFnOnce(&Hold) -> T,
     ) -> Result<T, Error> {
+        self.reach(options.wait.unwrap_or(REACH_WITHIN).min(REACH_WITHIN)).await?;
         let mut waiter = match options.wait {
             Some(Duration::ZERO) => self.acquire(name, options).await?,
             _ => Acquiring::persistent(self, name.as_ref(), options),
@@ -49,7 +54,10 @@ impl Client {
 
         let grace = hold.ttl() / 10;
         let outcome = until_lost(work(&hold), || hold.loss_within(grace), hold.lost_within(grace));
-        let outcome = outcome.await;
+        let outcome = match outcome.await {
+            Ok(result) => hold.unreported_loss().await.map_or(Ok(result), Err),
+            lost => lost,
+        };
 
         // After any other failure, the release continues in the background.
         let released = timeout(LEAVE_WITHIN, hold.release()).await;
@@ -57,6 +65,17 @@ impl Client {
         match outcome {
             Ok(_) if had_ended => Err(Error::Lost(Loss::lease_ended())),
             outcome => outcome.map_err(Error::Lost),
+        }
+    }
+
+    /// Waits until this client has reached its daemon at least once.
+    async fn reach(&self, within: Duration) -> Result<(), Error> {
+        let give_up = Instant::now() + within;
+        loop {
+            match self.connections.reach().await {
+                Err(_) if Instant::now() < give_up => sleep(RESUME_PAUSE).await,
+                reached => return reached,
+            }
         }
     }
 }
@@ -70,7 +89,7 @@ impl Candidate {
     /// were sent can end. Tasks and threads that `work` has started are not stopped.
     ///
     /// To shut down, drop this future and call [`Candidate::leave`]. An error means that a retry
-    /// will not help.
+    /// will not help, or that the client has never reached its daemon, and has tried for 5 s.
     pub async fn run<T>(
         &mut self,
         grace: Duration,
@@ -94,6 +113,7 @@ impl Candidate {
         timing: Timing,
         mut work: impl AsyncFnMut(&Leadership<'_>) -> T,
     ) -> Result<T, Error> {
+        self.client.reach(REACH_WITHIN).await?;
         let result = loop {
             let Some(leadership) = self.lead_with(timing, Duration::MAX).await? else { continue };
             let outcome = until_lost(work(&leadership), || leadership.loss(), leadership.lost());

@@ -9,6 +9,7 @@ use quorumd_testkit::scripted_daemon::{
     Reply, ScriptedDaemon, Seen, StreamHandle, lease_granted, lease_revoked,
 };
 
+use super::acquire::Acquiring;
 use super::cancel_test::{beside_timer, broken, in_turn};
 use super::{AcquireOptions, Client, Error, Loss};
 
@@ -108,20 +109,81 @@ async fn work_waits_through_an_outage_under_one_idempotency_key() {
     assert!(writes[..3].iter().all(|seen| seen.header("idempotency-key") == Some(key)));
 }
 
-#[tokio::test]
-async fn an_entry_whose_request_had_no_response_is_revoked() {
-    let daemon = locking(vec![Reply::Drop], 60_000, lease_revoked);
-    Client::new(&daemon.socket).lock("l", &own_lease()).await.unwrap_err();
-    let three_writes = async || {
-        if writes(&daemon).len() < 3 {
+/// Waits until the daemon has seen a request with this method.
+async fn until_seen(daemon: &ScriptedDaemon, method: &str) {
+    let seen = async || {
+        if !daemon.seen().iter().any(|seen| seen.method == method) {
             pending::<()>().await;
         }
     };
-    beside_timer(three_writes).await;
+    beside_timer(seen).await;
+}
 
-    let [first, second, release] = writes(&daemon).try_into().unwrap();
-    assert_eq!(second.header("idempotency-key"), Some(first.header("idempotency-key").unwrap()));
-    assert_eq!(release.line(), "DELETE /v1/leases/a1");
+#[tokio::test]
+async fn an_entry_whose_request_had_no_response_is_revoked_although_older_members_refuse() {
+    let refusal = || Reply::problem(400, "invalid_request", "no");
+    let daemon = locking(vec![Reply::Drop, refusal(), refusal()], 60_000, lease_revoked);
+    let (client, options) = (Client::new(&daemon.socket), own_lease());
+    tokio::select! {
+        done = client.run_locked("l", &options, async |_| pending::<()>().await) => done.unwrap(),
+        () = until_seen(&daemon, "POST") => {}
+    }
+    until_seen(&daemon, "DELETE").await;
+
+    let writes = writes(&daemon);
+    let key = writes[0].header("idempotency-key").unwrap();
+    assert!(writes[..4].iter().all(|seen| seen.header("idempotency-key") == Some(key)));
+    assert_eq!(writes[4].line(), "DELETE /v1/leases/a1");
+}
+
+#[tokio::test]
+async fn a_lock_without_pid_has_an_entry_that_ends_with_its_stream() {
+    let daemon = locking(Vec::new(), 60_000, lease_revoked);
+    let _hold = Client::new(&daemon.socket).with_pid().lock("l", &own_lease()).await.unwrap();
+    let lines = Vec::from_iter(writes(&daemon).iter().map(Seen::line));
+    assert_eq!(lines, ["POST /v1/leases", "POST /v1/locks/l"]);
+}
+
+#[tokio::test]
+async fn a_waiter_that_hears_nothing_stops_renewing() {
+    let (stream, open) = StreamHandle::new();
+    stream.line(r#"{"state":"waiting","token":7,"lease":"a1","position":1}"#);
+    let entry = in_turn(vec![open]);
+    let daemon = ScriptedDaemon::start(move |seen| match &*seen.target {
+        "/v1/locks/l" => entry(),
+        _ => lease_granted(),
+    });
+    let ttl = Duration::from_millis(200);
+    let options = AcquireOptions { ttl: Some(ttl), ..own_lease() };
+    let mut waiter = Acquiring::persistent(&Client::new(&daemon.socket), b"l", &options);
+    waiter.next().await.unwrap();
+
+    // A blocked runtime sends nothing, so every request after this would be one too many.
+    std::thread::sleep(ttl);
+    tokio::time::timeout(ttl, waiter.next()).await.unwrap_err();
+    assert!(!daemon.seen().iter().any(|seen| seen.target.ends_with("/keepalive")));
+}
+
+#[tokio::test]
+async fn leave_repeats_a_hand_over_that_had_no_response() {
+    let daemon = ScriptedDaemon::start(|_| Reply::Drop);
+    let mut candidate = Client::new(&daemon.socket).candidate("e");
+    candidate.hand_over().await.unwrap_err();
+    candidate.leave().await.unwrap_err();
+    let [first, second] = daemon.seen().try_into().unwrap();
+    assert_eq!(first.target, second.target);
+}
+
+#[tokio::test]
+async fn work_fails_if_its_daemon_was_never_reached() {
+    let daemon = ScriptedDaemon::start(|_| Reply::Drop);
+    let (client, options) = (Client::new(daemon.socket.with_extension("absent")), own_lease());
+    let mut candidate = client.candidate("e");
+    let (lock, lead) = tokio::join!(
+        client.run_locked("l", &options, async |_| ()),
+        candidate.run(Duration::ZERO, async |_| ()),
+    );
+    assert!(matches!((lock, lead), (Err(Error::Connect { .. }), Err(Error::Connect { .. }))));
 }
 
 #[tokio::test]

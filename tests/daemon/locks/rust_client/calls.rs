@@ -4,10 +4,11 @@ use std::future::pending;
 use std::time::Duration;
 
 use quorumd::client::{AcquireOptions, CampaignOptions, Client, Code, Error, WriteOptions};
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 use super::{IN_CHILD, child, one_node, until_no_lease};
 use crate::support::harness::wait_until;
+use crate::support::http::ask;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
@@ -34,6 +35,18 @@ fn work_under_a_lock_is_fenced_and_ends_when_an_operator_releases_it() {
         });
         until_no_lease(&cluster.nodes[0]);
     }
+}
+
+#[test]
+fn work_that_blocks_the_runtime_while_an_operator_releases_its_lock_has_lost() {
+    let cluster = one_node();
+    let (client, options) = (Client::new(cluster.socket(0)), AcquireOptions::default());
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+    let done = runtime.block_on(client.run_locked("l", &options, async |hold| {
+        let release = format!("DELETE /v1/locks/l?token={}", hold.token());
+        ask(cluster.socket(0), &release, &[], b"").expect(200);
+    }));
+    assert!(matches!(done, Err(Error::Lost(_))), "{done:?}");
 }
 
 #[test]
