@@ -216,6 +216,9 @@ pub(crate) struct Undo {
     /// Confirm that an empty prefix means every key
     #[arg(long, conflicts_with = "key")]
     all: bool,
+    /// Confirm a prefix that matches a folder and other keys, as "app" matches app/limit and apple
+    #[arg(long, conflicts_with = "key")]
+    with_neighbours: bool,
     /// With --prefix: show the differences, with their values, and change nothing
     #[arg(long, conflicts_with = "key")]
     dry_run: bool,
@@ -241,7 +244,8 @@ impl Undo {
                 return Err(Failure::new(USAGE, EMPTY_PREFIX));
             }
             let parts = if self.allow_parts { Parts::Allowed } else { Parts::Refused };
-            let undo = UndoPrefix { prefix, to: self.to, dry_run: self.dry_run, parts };
+            let Self { to, dry_run, with_neighbours, .. } = self;
+            let undo = UndoPrefix { prefix, to, dry_run, with_neighbours, parts };
             return undo.run(session).await;
         };
         let write = self.write_args.options();
@@ -319,19 +323,22 @@ impl Forget {
         if let Target::Key(key) = &keys
             && session.client.log(key, &last_change()).await?.changes.is_empty()
         {
-            // An earlier attempt may have erased the key here, but not on all members.
-            confirm_forgotten(&session.client).await?;
-            return Err(nothing_to_forget(format!("nothing of \"{}\"", escaped(key)), key));
+            let subject = format!("nothing of \"{}\"", escaped(key));
+            return Err(nothing_to_forget(&session.client, subject, key).await);
         }
 
         let response = session.client.forget(&keys, &write).await?;
-        confirm_forgotten(&session.client).await?;
         if let Target::Prefix(prefix) = &keys
             && !prefix.is_empty()
             && !response.matched
         {
             let subject = format!("no key that begins with \"{}\"", escaped(prefix));
-            return Err(nothing_to_forget(subject, prefix));
+            return Err(nothing_to_forget(&session.client, subject, prefix).await);
+        }
+        // A quorum was enough for the request.
+        if let Some(doubt) = doubt_about_members(&session.client).await {
+            let message = format!("former values are forgotten on this member, but {doubt}");
+            return Err(Failure::new(CONDITION_FAILED, message));
         }
 
         let text = format!("former values are forgotten, revision {}", response.revision);
@@ -340,18 +347,17 @@ impl Forget {
     }
 }
 
-/// Fails unless every member has applied the request, for which a quorum was enough.
-async fn confirm_forgotten(client: &Client) -> Result<(), Failure> {
+/// Says where forgotten values may remain, unless every member has applied what is committed.
+async fn doubt_about_members(client: &Client) -> Option<String> {
     let message = match lagging_members(client).await {
-        Ok(names) if names.is_empty() => return Ok(()),
-        Ok(names) => format!("but may still be on {}", escaped(names.join(", ").as_bytes())),
-        Err(error) => format!("but the other members could not be checked ({error})"),
+        Ok(names) if names.is_empty() => return None,
+        Ok(names) => format!("they may still be on {}", escaped(names.join(", ").as_bytes())),
+        Err(error) => format!("the other members could not be checked ({error})"),
     };
-    let message = format!(
-        "former values are forgotten on this member, {message}; a member that is down or behind \
-         forgets them when it has caught up: see `quorumctl status --cluster`"
-    );
-    Err(Failure::new(CONDITION_FAILED, message))
+    Some(format!(
+        "{message}; a member that is down or behind forgets them when it has caught up: see \
+         `quorumctl status --cluster`"
+    ))
 }
 
 /// Returns the members that do not respond, or do not apply in time what is committed now.
@@ -372,7 +378,11 @@ async fn lagging_members(client: &Client) -> Result<Vec<String>, Error> {
     Ok(members.into_iter().map(|member| member.name).collect())
 }
 
-fn nothing_to_forget(subject: String, name: &[u8]) -> Failure {
+async fn nothing_to_forget(client: &Client, subject: String, name: &[u8]) -> Failure {
     let advice = glob_advice(name).map(|advice| format!("; {advice}")).unwrap_or_default();
-    Failure::new(NOT_FOUND, subject + " is remembered, so nothing was forgotten" + &advice)
+    let mut message = subject + " is remembered, so nothing was forgotten" + &advice;
+    if let Some(doubt) = doubt_about_members(client).await {
+        message += &format!(". If an earlier `forget` has erased such values here, {doubt}");
+    }
+    Failure::new(NOT_FOUND, message)
 }

@@ -1,5 +1,6 @@
 //! The commands for keys: `put`, `get`, `delete`, `list`, `txn` and `compact`.
 
+mod repeat;
 pub(super) mod slips;
 
 use std::ffi::OsString;
@@ -17,6 +18,7 @@ use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, US
 use quorumd_support::os::{decode_text, read_at_most};
 use quorumd_support::terminal::{escaped, print_note};
 
+use self::repeat::Written;
 use self::slips::{delete_unless_mixed, put_unless_leased};
 use crate::hints::hint_at_glob;
 use crate::output::{Output, bytes_of, print_raw, record_page};
@@ -164,9 +166,13 @@ impl Put {
         let response = if self.lease.is_none() && !self.if_absent {
             put_unless_leased(&client, key, value, options).await?
         } else {
-            client.put_with(key, value, &options).await?
+            Written::Whole(client.put_with(key, value, &options).await?)
         };
-        session.output.print(&response, format!("revision {}", response.revision))?;
+        let revision = match &response {
+            Written::Whole(answer) => answer.revision,
+            Written::Bare { revision } => *revision,
+        };
+        session.output.print(&response, format!("revision {revision}"))?;
         Ok(SUCCESS)
     }
 }
@@ -266,7 +272,14 @@ impl Delete {
             (None, _) if self.with_neighbours => {
                 session.client.delete_prefix(&name, &write).await?
             }
-            (None, _) => delete_unless_mixed(&session.client, &name, write).await?,
+            (None, _) => match delete_unless_mixed(&session.client, &name, write).await? {
+                Written::Whole(response) => response,
+                bare @ Written::Bare { revision } => {
+                    let text = format!("deleted an unknown number of keys, revision {revision}");
+                    session.output.print(&bare, text)?;
+                    return Ok(SUCCESS);
+                }
+            },
         };
 
         let text = format!("deleted {}, revision {}", response.deleted, response.revision);

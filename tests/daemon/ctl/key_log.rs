@@ -112,8 +112,15 @@ fn forget_names_a_member_that_is_down() {
     let said = expect_failure(&socket, &["forget", "pw"], 4);
     assert!(said.contains(&format!("may still be on {};", cluster.nodes[down].name)), "{said}");
     assert_eq!(log(&socket, "pw", &["value"]), json!([["new"]]));
-    for line in [&["forget", "gone"][..], &["forget", "gone"], &["forget", "--prefix", "gone"]] {
-        expect_failure(&socket, line, 4);
+    expect_failure(&socket, &["forget", "gone"], 4);
+    // A repetition looks like a mistyped name, so both name the member.
+    for line in [&["forget", "gone"][..], &["forget", "--prefix", "gone"], &["forget", "typo"]] {
+        let said = expect_failure(&socket, line, 3);
+        assert!(
+            said.contains("nothing was forgotten") && !said.contains("are forgotten"),
+            "{said}"
+        );
+        assert!(said.contains(&format!("may still be on {};", cluster.nodes[down].name)), "{said}");
     }
 
     cluster.restart_node(down);

@@ -16,6 +16,7 @@ pub mod odd_input;
 mod private_output;
 pub mod publish;
 pub mod reboot;
+mod repeats;
 mod templates;
 pub mod timed_locks;
 pub mod transfer;

@@ -26,6 +26,26 @@ fn revision(socket: &Path) -> u64 {
 }
 
 #[test]
+fn an_undo_changes_a_folder_and_its_neighbours_only_on_purpose() {
+    let cluster = single_node();
+    let socket = cluster.socket(0);
+    run(socket, "put cfg/a good");
+    let to = revision(socket).to_string();
+    run(socket, "put cfg/a bad");
+    run(socket, &format!("undo --prefix cfg --to {to}"));
+
+    run(socket, "put cfg/a bad");
+    run(socket, "put cfgold/a kept");
+    let said = expect_failure(socket, &["undo", "--prefix", "cfg", "--to", &to], 2);
+    assert!(said.contains("--prefix cfg/") && said.contains("--with-neighbours"), "{said}");
+    assert_eq!([run(socket, "get cfg/a"), run(socket, "get cfgold/a")], ["bad", "kept"]);
+
+    run(socket, &format!("undo --prefix cfg --to {to} --with-neighbours"));
+    assert_eq!(run(socket, "get cfg/a"), "good");
+    expect_failure(socket, &["get", "cfgold/a"], 3);
+}
+
+#[test]
 fn a_deletion_is_found_and_undone_beside_leased_keys() {
     let cluster = single_node();
     let socket = cluster.socket(0);

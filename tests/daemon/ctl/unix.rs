@@ -45,6 +45,7 @@ fn put_detaches_a_leased_key_only_on_purpose() {
     run(0, &format!("put workers/a old --lease {lease}"));
 
     assert!(run(2, "put workers/a new").contains(&format!("--lease {lease}")));
+    assert!(run(2, "put workers/a new --idempotency-key 1").contains("a new --idempotency-key"));
     assert_eq!(run(0, "get workers/a"), "old");
     run(0, &format!("put workers/a new --lease {lease}"));
     assert!(run(0, "get workers/a --meta").contains(&format!("lease: {lease}")));

@@ -1,4 +1,4 @@
-//! Refuses a `put`, a `delete` or a `forget` that would do more than its caller means.
+//! Refuses a `put`, `delete`, `undo` or `forget` that would do more than its caller means.
 //!
 //! A put carries its check as a condition. No condition covers a prefix, so a deletion names only
 //! what its check has seen. The exception is a write with the caller's idempotency key, which must
@@ -20,6 +20,7 @@ use quorumd_supervisor::retry::retry_unavailable;
 use quorumd_support::terminal::escaped;
 use tokio::time::timeout;
 
+use super::repeat::{Written, try_txn};
 use crate::commands::access::right_to_prefix;
 use crate::commands::key_log::pages::read_back;
 
@@ -33,8 +34,8 @@ pub(super) async fn put_unless_leased(
     client: &Client,
     key: Bytes,
     value: Bytes,
-    options: PutOptions,
-) -> Result<PutAnswer, Failure> {
+    mut options: PutOptions,
+) -> Result<Written<PutAnswer>, Failure> {
     let is_unleased = Compare {
         key: key.clone(),
         field: Field::Lease,
@@ -48,27 +49,37 @@ pub(super) async fn put_unless_leased(
     let fits = serde_json::to_vec(&request).is_ok_and(|it| it.len() <= limits::REQUEST_BYTES_MAX);
     let is_ordinary = !is_reserved(&key) && !is_activity_record(&key);
     if !(fits && is_ordinary && options.condition == PutCondition::Always) {
-        return read_and_swap(client, &key, value, options).await;
+        return read_and_swap(client, &key, value, options).await.map(Written::Whole);
     }
 
-    let response = match client.txn(&request, &options.write).await {
+    let response = match try_txn(client, &request, &mut options.write).await? {
         Ok(response) => response,
         // The comparison needs the right to read.
         Err(error) if is_refused_with(&error, Code::Forbidden) => {
-            return Ok(client.put_with(key, value, &options).await?);
+            return Ok(Written::Whole(client.put_with(key, value, &options).await?));
         }
         Err(error) if is_refused_with(&error, Code::TooLarge) => {
-            return read_and_swap(client, &key, value, options).await;
+            return read_and_swap(client, &key, value, options).await.map(Written::Whole);
         }
         Err(error) => return Err(error.into()),
     };
-    if let [TxnResult::Put { create_revision, mod_revision, version }] = response.results[..] {
+    if response.succeeded {
         let revision = response.revision;
-        return Ok(PutAnswer { key, revision, create_revision, mod_revision, version });
+        return Ok(match response.results[..] {
+            [TxnResult::Put { create_revision, mod_revision, version }] => {
+                Written::Whole(PutAnswer { key, revision, create_revision, mod_revision, version })
+            }
+            _ => Written::Bare { revision },
+        });
     }
     // A read in the transaction would store the value under the idempotency key.
     let record = client.get(&key).await.ok().flatten();
-    Err(leased(&key, record.and_then(|record| record.lease)))
+    let mut failure = leased(&key, record.and_then(|record| record.lease));
+    if options.write.idempotency_key.is_some() {
+        failure.message +=
+            ". Use a new --idempotency-key, because this one now repeats the refusal";
+    }
+    Err(failure)
 }
 
 /// Reads the key, and sets it only if it is still the same.
@@ -134,7 +145,7 @@ pub(super) async fn delete_unless_mixed(
     client: &Client,
     prefix: &[u8],
     mut write: WriteOptions,
-) -> Result<DeleteAnswer, Failure> {
+) -> Result<Written<DeleteAnswer>, Failure> {
     let mut found = None;
     if !prefix.ends_with(b"/") && !is_reserved_prefix(prefix) {
         let right = right_to_prefix(AccessRight::Read, prefix);
@@ -143,28 +154,31 @@ pub(super) async fn delete_unless_mixed(
     }
     let targets = match found {
         Some(Matches::Mixed { others }) => {
-            let others = format!("{others} other key{}", if others == 1 { "" } else { "s" });
-            return Err(mixed("deleted", prefix, &others));
+            return Err(mixed("deleted", prefix, &other_keys(others)));
         }
         Some(Matches::Within(targets)) if write.idempotency_key.is_none() => targets,
-        _ => return Ok(client.delete_prefix(prefix, &write).await?),
+        _ => return Ok(Written::Whole(client.delete_prefix(prefix, &write).await?)),
     };
     if let [Target::Prefix(narrower)] = &targets[..] {
-        return Ok(client.delete_prefix(narrower, &write).await?);
+        return Ok(Written::Whole(client.delete_prefix(narrower, &write).await?));
     }
 
     let then = targets.into_iter().map(TxnOperation::Delete).collect();
-    match client.txn(&TxnRequest { then, ..TxnRequest::default() }, &write).await {
+    let request = TxnRequest { then, ..TxnRequest::default() };
+    match try_txn(client, &request, &mut write).await? {
+        Ok(response) if response.results.len() < request.then.len() => {
+            Ok(Written::Bare { revision: response.revision })
+        }
         Ok(response) => {
             let count = |result: &TxnResult| match result {
                 TxnResult::Delete { deleted } => *deleted,
                 _ => 0,
             };
             let deleted = response.results.iter().map(count).sum();
-            Ok(DeleteAnswer { deleted, revision: response.revision })
+            Ok(Written::Whole(DeleteAnswer { deleted, revision: response.revision }))
         }
         Err(error) if is_refused_with(&error, Code::TooLarge) => {
-            Ok(client.delete_prefix(prefix, &write).await?)
+            Ok(Written::Whole(client.delete_prefix(prefix, &write).await?))
         }
         Err(error) => Err(error.into()),
     }
@@ -228,6 +242,27 @@ pub(crate) async fn prefix_to_forget(
         Some(false) => Ok(folder),
         None => Ok(prefix),
     }
+}
+
+/// Refuses an undo of a prefix such as `app` that would change the folder `app/` and other keys.
+pub(crate) fn check_undo<'a>(
+    prefix: &[u8],
+    changed: impl Iterator<Item = &'a Bytes>,
+) -> Result<(), Failure> {
+    if prefix.is_empty() || prefix.ends_with(b"/") {
+        return Ok(());
+    }
+    let folder = [prefix, b"/"].concat();
+    let (inside, others): (Vec<&Bytes>, Vec<&Bytes>) =
+        changed.partition(|key| key.starts_with(&folder));
+    if inside.is_empty() || others.is_empty() {
+        return Ok(());
+    }
+    Err(mixed("changed", prefix, &other_keys(others.len() as u64)))
+}
+
+fn other_keys(count: u64) -> String {
+    format!("{count} other key{}", if count == 1 { "" } else { "s" })
 }
 
 fn mixed(done: &str, prefix: &[u8], others: &str) -> Failure {

@@ -21,6 +21,7 @@ use super::capacity::Capacity;
 use super::keys::{Skip, reserved, shown};
 use super::plan::{Change, Plan};
 use super::report::{self, Outcome, Report};
+use crate::commands::kv::slips::check_undo;
 use crate::hints::hint_at_glob;
 use crate::session::Session;
 
@@ -37,6 +38,7 @@ pub(crate) struct UndoPrefix {
     pub(crate) prefix: Bytes,
     pub(crate) to: Option<u64>,
     pub(crate) dry_run: bool,
+    pub(crate) with_neighbours: bool,
     pub(crate) parts: Parts,
 }
 
@@ -74,6 +76,9 @@ impl UndoPrefix {
             check_known(client, &self.prefix, &diff, to).await?;
         }
         let plan = plan(&diff);
+        if !self.with_neighbours {
+            check_undo(&self.prefix, plan.changes.iter().map(|change| &change.key))?;
+        }
         if let Some(series) = &series {
             hint_at_deletion(client, &self.prefix, series).await;
             check_last_revision(&diff, series.last)?;
