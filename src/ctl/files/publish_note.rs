@@ -8,6 +8,7 @@
 //! the publisher once wrote itself, as after `undo`. In a backup, those look like lost writes.
 
 use std::collections::BTreeMap;
+use std::time::SystemTime;
 
 use quorumd_base::limits;
 use quorumd_client::HexId;
@@ -31,7 +32,7 @@ pub(super) struct Note {
     /// The time of the newest mark that a published directory has had. A mark counts only once,
     /// because a volume may later be mounted over it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    marked_at: Option<(i64, u64)>,
+    marked_at: Option<SystemTime>,
     pub(super) files: BTreeMap<String, Written>,
     #[serde(default)]
     earlier: BTreeMap<String, Earlier>,

@@ -1,14 +1,10 @@
 //! Finds the note with which a publisher starts.
 //!
 //! Without its note, a publisher would not know its own keys. So a note that loses its name to
-//! another configuration waits as `publish.NAME@HASH.json`. An entry without a note looks for one
+//! another entry waits as `publish.NAME@HASH.json`. An entry without a note looks for one
 //! of its prefix and directory, because it may have been renamed.
 
-use std::fs;
-use std::path::Path;
-
 use quorumd_base::log;
-use quorumd_support::os::sync_name;
 
 use super::note_owner::Origin;
 use super::publish_note::Note;
@@ -26,13 +22,14 @@ pub(super) fn open_note(
         note.prefix != prefix || (*origin == Origin::Abandoned && !note.describes(directory))
     };
     if let Some((other, origin)) = found.take_if(is_foreign) {
-        let set_aside = |label: &str| rename(&file.path(), &file.path_beside(label));
         match origin {
             // 0.8.0 has used the same name.
-            Origin::Unknown => set_aside(&other.prefix)?,
-            Origin::Abandoned => set_aside(&format!("{} {:?}", other.prefix, other.directory))?,
+            Origin::Unknown => file.set_aside(&other.prefix)?,
+            Origin::Abandoned | Origin::Edited => {
+                file.set_aside(&format!("{} {:?}", other.prefix, other.directory))?;
+            }
             // If the entry returns to that prefix, it publishes its files anew.
-            Origin::Unchanged | Origin::Moved | Origin::Edited => {
+            Origin::Unchanged | Origin::Moved => {
                 log::info!("the keys under {} stay, and are no longer published", other.prefix);
             }
         }
@@ -64,23 +61,19 @@ fn adopt(
     prefix: &str,
 ) -> Result<Option<(Note, Origin)>, String> {
     let beside = file.path_beside(prefix);
-    let unused = file.unused_notes::<Note>().filter(|it| it.note.prefix == prefix);
-    let (own, others): (Vec<_>, Vec<_>) = unused.partition(|it| {
-        it.path == beside || it.origin == Origin::Moved || it.note.describes(directory)
+    let is_exact = |note: &Note| note.directory == Some(directory.identity);
+    let unused = file.unused_notes::<Note>(|it| it.note.prefix == prefix);
+    let (own, others): (Vec<_>, Vec<_>) = unused.partition(|it| match it.origin {
+        Origin::Unknown => it.path == beside || it.note.describes(directory),
+        // Two directories may both have a `ca.pem`.
+        origin => origin == Origin::Moved || is_exact(&it.note),
     });
 
-    let is_exact = |note: &Note| note.directory == Some(directory.identity);
     let Some(best) = own.into_iter().max_by_key(|it| (it.path == beside, is_exact(&it.note)))
     else {
         // These have no path. One of them may be this entry's, if its directory is not mounted.
         let mut waiting = others.iter().filter(|it| it.is_waiting && it.origin == Origin::Unknown);
         return waiting.try_for_each(|it| it.note.check_mounted(directory)).map(|()| None);
     };
-    rename(&best.path, &file.path())?;
-    Ok(Some((best.note, best.origin)))
-}
-
-fn rename(from: &Path, to: &Path) -> Result<(), String> {
-    let renamed = fs::rename(from, to).and_then(|()| sync_name(to));
-    renamed.map_err(|error| format!("cannot rename {}: {error}", from.display()))
+    file.adopt(best).map(Some)
 }

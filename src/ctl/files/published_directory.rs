@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::Read;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use quorumd_base::limits;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, Stat, fstat, open, openat, statat};
@@ -58,8 +59,8 @@ pub(super) struct PublishedDirectory {
     pub(super) present: BTreeMap<String, Obstacle>,
     /// One line for each file or link whose name is not valid.
     pub(super) misnamed: Vec<String>,
-    /// When the [`ACCEPTED_MARK`] was last changed, if the directory has one.
-    pub(super) marked_at: Option<(i64, u64)>,
+    /// When the [`ACCEPTED_MARK`] was created or touched, which `chown -R` does not change.
+    pub(super) marked_at: Option<SystemTime>,
 }
 
 impl PublishedDirectory {
@@ -69,7 +70,7 @@ impl PublishedDirectory {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let directory = open(path, flags, Mode::empty()).map_err(failed)?;
         let stat = fstat(&directory).map_err(failed)?;
-        let mark = statat(&directory, ACCEPTED_MARK, AtFlags::SYMLINK_NOFOLLOW).ok();
+        let mark = path.join(ACCEPTED_MARK).symlink_metadata().ok();
 
         let mut listed = Self {
             directory,
@@ -78,7 +79,7 @@ impl PublishedDirectory {
             files: BTreeMap::new(),
             present: BTreeMap::new(),
             misnamed: Vec::new(),
-            marked_at: mark.map(|mark| Stamp::of(&mark).changed),
+            marked_at: mark.and_then(|mark| mark.created().ok().max(mark.modified().ok())),
         };
         for entry in Dir::read_from(&listed.directory).map_err(failed)? {
             let entry = entry.map_err(failed)?;

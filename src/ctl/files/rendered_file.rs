@@ -141,7 +141,13 @@ impl RenderedFile {
         if self.owns_note {
             return Ok(());
         }
-        match self.state_file.load::<Note>()? {
+        let mut found = self.state_file.load::<Note>()?;
+        // A reload may still be due under a former name of the entry.
+        if found.is_none() && self.path().exists() {
+            let former = self.state_file.unused_notes(|it| it.origin == Origin::Moved).next();
+            found = former.map(|it| self.state_file.adopt(it)).transpose()?;
+        }
+        match found {
             Some((note, Origin::Unchanged)) => self.note = Some(note),
             Some((note, _)) => self.save(note)?,
             None => {}

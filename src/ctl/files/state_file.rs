@@ -11,7 +11,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use quorumd_base::log;
-use quorumd_support::os::{create_directories, replace_file};
+use quorumd_support::os::{create_directories, replace_file, sync_name};
 use rustix::fs::{Mode, OFlags, open};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -141,21 +141,40 @@ impl StateFile {
         self.directory.path.join(format!("{}@{}.json", self.name, hash(label.as_bytes())))
     }
 
-    /// Returns the notes of all publishers that have no recorded owner, or whose entry is gone.
-    pub(super) fn unused_notes<T: DeserializeOwned>(&self) -> impl Iterator<Item = Unused<T>> {
-        self.directory.notes("publish.").filter_map(|path| {
-            let (bytes, name) = (fs::read(&path).ok()?, path.file_stem()?.to_str()?);
-            let is_waiting = name.contains('@');
-            let origin = match owner_of(&bytes) {
+    /// Returns the wanted notes of this kind that have no recorded owner, or whose entry is gone.
+    pub(super) fn unused_notes<T: DeserializeOwned>(
+        &self,
+        is_wanted: impl Fn(&Unused<T>) -> bool,
+    ) -> impl Iterator<Item = Unused<T>> {
+        let kind = self.name.split_inclusive('.').next().unwrap_or_default();
+        self.directory.notes(kind).filter_map(move |path| {
+            let (bytes, name) = (fs::read(&path).ok()?, path.file_stem()?.to_str()?.to_owned());
+            let former = owner_of(&bytes);
+            let origin = match &former {
                 None => Origin::Unknown,
-                Some(it) if !is_waiting && it.reread(name, &self.directory.path) != Ok(None) => {
-                    return None;
-                }
-                Some(former) if self.owner.has_target_of(&former) => Origin::Moved,
+                Some(former) if self.owner.has_target_of(former) => Origin::Moved,
                 Some(_) => Origin::Abandoned,
             };
-            Some(Unused { note: serde_json::from_slice(&bytes).ok()?, path, origin, is_waiting })
+            let is_waiting = name.contains('@');
+            let it =
+                Unused { note: serde_json::from_slice(&bytes).ok()?, path, origin, is_waiting };
+
+            let is_gone = |former: Owner| {
+                let now = former.reread(&name, &self.directory.path);
+                now.is_ok_and(|now| now.is_none_or(|now| !now.has_target_of(&former)))
+            };
+            (is_wanted(&it) && (is_waiting || former.is_none_or(is_gone))).then_some(it)
         })
+    }
+
+    /// Gives an unused note the name of this entry.
+    pub(super) fn adopt<T>(&self, unused: Unused<T>) -> Result<(T, Origin), String> {
+        rename(&unused.path, &self.path()).map(|()| (unused.note, unused.origin))
+    }
+
+    /// Frees the name of this entry, and keeps the note for the entry that it belongs to.
+    pub(super) fn set_aside(&self, label: &str) -> Result<(), String> {
+        rename(&self.path(), &self.path_beside(label))
     }
 
     fn read(&self) -> Result<Option<(Vec<u8>, Origin)>, String> {
@@ -186,6 +205,11 @@ impl StateFile {
         };
         format!("cannot {doing} {}: {error}{hint}", self.path().display())
     }
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), String> {
+    let renamed = fs::rename(from, to).and_then(|()| sync_name(to));
+    renamed.map_err(|error| format!("cannot rename {}: {error}", from.display()))
 }
 
 fn owner_of(bytes: &[u8]) -> Option<Owner> {

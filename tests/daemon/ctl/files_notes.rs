@@ -104,6 +104,27 @@ fn a_renamed_publisher_finds_its_note_even_after_another_has_taken_the_name() {
 }
 
 #[test]
+fn a_new_publisher_takes_no_note_of_another_directory_and_overwrites_none() {
+    let cluster = start(1, "");
+    let node = &cluster.nodes[0];
+    for file in ["a/ca", "a/one", "a/two", "b/ca", "b/three"] {
+        fs::create_dir_all(node.home.join(file).parent().unwrap()).unwrap();
+        fs::write(node.home.join(file), "1").unwrap();
+    }
+    let publish = |entries: &str| {
+        configure_app(node, "app", &format!("publish: {{{entries}}}"));
+        run_app(node, "app", "--once", 0);
+        expect_ctl(&node.socket, 0, "list in/").replace("\t1\n", " ")
+    };
+    publish("a: {directory: a, prefix: in/}");
+    assert_eq!(publish("b: {directory: b, prefix: in/}"), "in/ca in/one in/three in/two ");
+
+    fs::remove_file(node.home.join("a/one")).unwrap();
+    let both = "a: {directory: b, prefix: out/}, renamed: {directory: a, prefix: in/}";
+    assert_eq!(publish(both), "in/ca in/three in/two ");
+}
+
+#[test]
 fn another_configuration_cannot_make_a_file_forget_its_failed_reload() {
     let cluster = start(1, "");
     let node = &cluster.nodes[0];
@@ -121,8 +142,11 @@ fn another_configuration_cannot_make_a_file_forget_its_failed_reload() {
     assert!(errors.contains("1 up to date; 1 failed: files.one: the name belongs"), "{errors}");
     assert!(out(node, "two").exists() && !out(node, "mail").exists());
 
-    fs::create_dir(node.home.join("server")).unwrap();
+    // The reload stays due in another configuration, and under another name.
     configure_app(node, "next", &web);
+    run_app(node, "next", "--once", 1);
+    fs::create_dir(node.home.join("server")).unwrap();
+    configure_app(node, "next", &web.replace("{one:", "{renamed:"));
     run_app(node, "next", "--once", 0);
     assert!(node.home.join("server/reloaded").exists());
 

@@ -166,6 +166,7 @@ fn a_mount_point_with_a_stray_file_changes_no_key_until_it_is_accepted() {
     assert_eq!((once(node).0, keys().as_str()), (0, "in/c\t1\n"));
     fs::rename(&drop, node.home.join("volume")).unwrap();
     fs::rename(node.home.join("mount-point"), &drop).unwrap();
+    assert!(Command::new("chmod").args(["-R", "go-r"]).arg(&drop).status().unwrap().success());
     assert_eq!((once(node).0, keys().as_str()), (1, "in/c\t1\n"));
 }
 

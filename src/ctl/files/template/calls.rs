@@ -27,7 +27,7 @@ pub(super) fn check_filter(state: &mut State, name: &str, all: &[Value]) -> Resu
         "d" | "default" => return Ok(()),
         "bool" | "pprint" | "string" | "tojson" => {}
         "float" | "int" if !arguments.is_empty() || options.has("default") => {}
-        "chain" | "join" | "zip" => all.iter().try_for_each(not_none)?,
+        "chain" | "format" | "join" | "zip" => all.iter().try_for_each(not_none)?,
         "urlencode" if items.kind() == ValueKind::Map => {
             items.try_iter()?.try_for_each(|name| not_none(&items.get_item(&name)?))?;
         }
@@ -97,6 +97,9 @@ pub(super) fn check_method(state: &mut State, name: &str, all: &[Value]) -> Resu
         ("get", [_, key, _]) => std::slice::from_ref(key),
         ("cycle", _) => &[],
         ("count", _) => all,
+        ("format", _) if all.iter().any(Value::is_none) => {
+            return all.iter().try_for_each(not_none);
+        }
         ("join", [_, items]) if items.is_none() => return not_none(items),
         _ => all.get(1..).unwrap_or_default(),
     };

@@ -10,7 +10,7 @@ use super::conversions::parse_bool;
 use super::refused;
 use super::undefined::{all_defined, defined, not_none};
 
-const CONVERT: &str = "convert the text with `| int` or `| float`";
+pub(super) const CONVERT: &str = "convert the text with `| int` or `| float`";
 
 /// Returns the kind of comparison that a test makes.
 pub(super) fn operator_of(test: &str) -> Option<&'static str> {
@@ -39,7 +39,7 @@ pub(super) fn check_operator(state: &State, operator: &str, all: &[Value]) -> Re
             Err(refused(format!("cannot multiply a number as text: {CONVERT}")))
         }
         ("for", [items, ..]) => not_none(items),
-        ("~", _) => all.iter().try_for_each(|operand| all_defined(state, operand)),
+        ("~", _) => all.iter().try_for_each(|it| all_defined(state, it).and(not_none(it))),
         ("==", [left, right]) => check_equality(state, left, right),
         ("<", [left, right]) => check_comparison(left, right),
         ("in", [item, container]) => check_search(state, item, container),

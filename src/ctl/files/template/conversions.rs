@@ -25,6 +25,7 @@ pub(super) fn add_to(environment: &mut Environment<'_>) {
         filters::tojson(&sorted(value)?, indent, options)
     });
     environment.add_filter("word", to_word);
+    environment.add_test("bool", to_bool);
     environment.add_test("sequence", |it: &Value| !it.is_undefined() && tests::is_sequence(it));
 }
 

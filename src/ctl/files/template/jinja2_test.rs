@@ -20,7 +20,7 @@ const PYTHON: &str = "
 import base64, json, sys, jinja2
 keys, templates = json.load(sys.stdin)
 environment = jinja2.Environment(undefined=jinja2.StrictUndefined)
-environment.tests.update(startingwith=str.startswith, endingwith=str.endswith)
+environment.tests.update(bool=bool, startingwith=str.startswith, endingwith=str.endswith)
 environment.tests.update(int=environment.tests['integer'], safe=environment.tests['escaped'])
 environment.filters.update(fromjson=json.loads, bool=bool, word=str.strip, split=str.split,
     lines=str.splitlines, zip=zip, chain=lambda one, other: one + other,
@@ -111,7 +111,7 @@ const USES: &str = "‹-2›|abs;‹'YQ=='›|b64decode;‹'a'›|b64encode;‹[
     ‹1.5› is float;‹'abs'› is filter;‹1› is ge(‹1›);‹1› is greaterthan(‹1›);‹1› is gt(‹1›);\
     ‹1› is in(‹[‹1›]›);‹1› is int;‹1› is integer;‹[]› is iterable;‹1› is le(‹1›);\
     ‹1› is lessthan(‹1›);‹'a'› is lower;‹1› is lt(‹1›);‹{}› is mapping;‹1› is ne(‹1›);\
-    ‹none› is none;‹1› is number;‹1› is odd;‹'a'› is safe;‹1› is sameas(1);‹[]› is sequence;\
+    ‹none› is none;‹1› is bool;‹1› is number;‹1› is odd;‹'a'› is safe;‹1› is sameas(1);‹[]› is sequence;\
     ‹'ab'› is startingwith(‹'a'›);‹'a'› is string;‹'odd'› is test;‹true› is true;‹1› is undefined;\
     ‹'A'› is upper;‹'aB'›.capitalize();‹'aa'›.count(‹'a'›);‹[‹1›]›.count(‹1›);\
     ‹'a'›.endswith(‹'a'›);‹'a'›.startswith((‹'b'›,‹'a'›));‹'a'›.find(‹'a'›);‹'a'›.rfind(‹'a'›);\

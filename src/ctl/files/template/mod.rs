@@ -39,6 +39,8 @@ use super::inputs::{Inputs, Listed};
 
 /// minijinja wants a name for each template.
 const NAME: &str = "template";
+const UNDEFINED_REMEDY: &str =
+    "correct the name, parse JSON text with `| fromjson`, or add `| default(...)`";
 
 /// Reads the text of a template.
 pub(super) fn read(path: &Path) -> Result<String, String> {
@@ -117,7 +119,7 @@ fn environment<'a>(inputs: &Arc<Inputs>) -> Environment<'a> {
     // An error then names the value that is undefined.
     environment.set_debug(true);
     environment.set_formatter(|output, state, value| {
-        undefined::all_defined(state, value)?;
+        undefined::all_defined(state, value).and(undefined::not_none(value))?;
         minijinja::escape_formatter(output, state, value)
     });
     environment.set_unknown_method_callback(|state, value, method, arguments| {
@@ -179,7 +181,12 @@ fn message(error: &Error) -> String {
     match error.kind() {
         ErrorKind::OutOfFuel => format!("{line}it takes more steps than a rendering may"),
         kind @ ErrorKind::UndefinedError => {
-            format!("{line}{kind}{detail}: correct the name, or add `| default(...)`")
+            format!("{line}{kind}{detail}: {UNDEFINED_REMEDY}")
+        }
+        kind if detail.contains("types string and number")
+            || detail.contains("string to isize") =>
+        {
+            format!("{line}{kind}{detail}: {}", comparisons::CONVERT)
         }
         kind => format!("{line}{kind}{detail}"),
     }

@@ -13,6 +13,10 @@ const EXPRESSIONS: &[(&str, &str, Result<&str, &str>)] = &[
     ("off", "v and 1", Err("write `| bool`")),
     ("no", "1 if v or false", Err("write `| bool`")),
     ("no", "[{'on': v}] | selectattr('on') | list", Err("write `| bool`")),
+    ("no", "[{'on': v}] | selectattr('on', 'bool') | list", Ok("[]")),
+    ("8", "v + 1", Err("`| int`")),
+    ("8", "range(v)", Err("`| int`")),
+    (r#"{"port": 1}"#, "v.port", Err("`| fromjson`")),
     ("flase", "v | bool", Err("`bool` needs true, false")),
     ("[0, 2, null]", "v | fromjson | map('bool') | list", Ok("[False, True, False]")),
     ("", "nothing | bool", Err("undefined")),
@@ -152,11 +156,14 @@ fn text_is_not_compared_with_a_number() {
 }
 
 #[test]
-fn none_does_not_become_empty_text() {
+fn none_does_not_become_text() {
     let filtered = ["urlencode", "truncate", "join", "list", "int"].map(|it| format!("n | {it}"));
     let others =
         ["{'a': n} | urlencode", "[n] | map('urlencode')", "'ab' | join(n)", "''.join(n)", "n[1:]"];
     for code in filtered.iter().map(String::as_str).chain(others) {
+        check("", &format!("{{% set n = {{}}.get('typo') %}}{{{{ {code} }}}}"), Err("is none"));
+    }
+    for code in ["n", "'a' ~ n", "'{}'.format(n)", "'%s' | format(n)", "n | default(1)"] {
         check("", &format!("{{% set n = {{}}.get('typo') %}}{{{{ {code} }}}}"), Err("is none"));
     }
     check("", "{% for a in none %}{% endfor %}", Err("is none"));
