@@ -106,12 +106,12 @@ const USES: &str = "‹-2›|abs;‹'YQ=='›|b64decode;‹'a'›|b64encode;‹[
     ‹'a b'›|title;‹{'b':[{'d':‹1›,'c':2}],'a':2}›|tojson;‹'xa'›|trim(‹'x'›);‹'a'›|upper;\
     ‹'abc def ghi jkl mno'›|truncate(length=‹9›);‹[‹1›,1]›|unique|list;‹'a b'›|urlencode;\
     ‹{‹'b'›:‹1›,'a':2}›|urlencode;‹'a'›|word;‹[1]›|zip(‹[2]›)|list;‹namespace(a=‹1›)›|attr(‹'a'›);\
-    ‹true› is boolean;‹1› is defined;‹4› is divisibleby(‹2›);‹'ab'› is endingwith(‹'b'›);\
+    ‹1› is bool;‹true› is boolean;‹1› is defined;‹4› is divisibleby(‹2›);‹'ab'› is endingwith(‹'b'›);\
     ‹1› is eq(‹1›);‹1› is equalto(‹1›);‹'a'› is escaped;‹2› is even;‹false› is false;\
     ‹1.5› is float;‹'abs'› is filter;‹1› is ge(‹1›);‹1› is greaterthan(‹1›);‹1› is gt(‹1›);\
     ‹1› is in(‹[‹1›]›);‹1› is int;‹1› is integer;‹[]› is iterable;‹1› is le(‹1›);\
     ‹1› is lessthan(‹1›);‹'a'› is lower;‹1› is lt(‹1›);‹{}› is mapping;‹1› is ne(‹1›);\
-    ‹none› is none;‹1› is bool;‹1› is number;‹1› is odd;‹'a'› is safe;‹1› is sameas(1);‹[]› is sequence;\
+    ‹none› is none;‹1› is number;‹1› is odd;‹'a'› is safe;‹1› is sameas(1);‹[]› is sequence;\
     ‹'ab'› is startingwith(‹'a'›);‹'a'› is string;‹'odd'› is test;‹true› is true;‹1› is undefined;\
     ‹'A'› is upper;‹'aB'›.capitalize();‹'aa'›.count(‹'a'›);‹[‹1›]›.count(‹1›);\
     ‹'a'›.endswith(‹'a'›);‹'a'›.startswith((‹'b'›,‹'a'›));‹'a'›.find(‹'a'›);‹'a'›.rfind(‹'a'›);\
