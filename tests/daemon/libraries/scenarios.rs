@@ -276,6 +276,8 @@ fn a_lock_that_an_operator_releases_is_cancelled_and_fails() {
 struct Line {
     calls: Vec<Call>,
     slots: usize,
+    /// False if a waiter may have gone to the end of the queue.
+    is_ordered: bool,
 }
 
 impl Line {
@@ -288,7 +290,7 @@ impl Line {
                 scene.until_queues_have(calls.len() + 1, from_ref(&call));
                 calls.push(call);
             }
-            Self { calls, slots }
+            Self { calls, slots, is_ordered: kind != Kind::Lead }
         })
     }
 
@@ -296,12 +298,14 @@ impl Line {
     /// their order. A standby has only a short lease, so an election promises no order.
     fn serve(mut self, scene: &Scene) {
         let has_begun = |call: &Call| scene.work(call, |_| ()).is_some();
-        while let Some(first) = self.calls.first() {
-            if first.kind == Kind::Lead {
-                let leader = scene.until("one leads", || self.calls.iter().position(has_begun));
-                self.calls.swap(0, leader);
+        while !self.calls.is_empty() {
+            let slots = self.slots.min(self.calls.len());
+            if !self.is_ordered {
+                let begun = || self.calls.iter().filter(|&call| has_begun(call)).count();
+                scene.until("the slots are taken", || (begun() >= slots).then_some(()));
+                self.calls.sort_by_cached_key(|call| !has_begun(call));
             }
-            let (holders, waiters) = self.calls.split_at(self.slots.min(self.calls.len()));
+            let (holders, waiters) = self.calls.split_at(slots);
             scene.until_working(holders);
             scene.expect_writes(&holders[..1], "admitted");
             for waiter in waiters {
@@ -333,15 +337,25 @@ fn lost_responses_and_broken_connections_cost_no_turn_and_leave_nothing() {
     let programs = scene.programs(scene.hosts[0], Setup::Linked);
     let links = Vec::from_iter(programs.iter().flat_map(|program| &program.link));
     let mirrors = scene.mirrors(&programs);
-    links.iter().for_each(|link| link.set(Mode::Lossy));
-    let lines = Line::form_all(&scene, &programs);
+    let form_and_break = |programs: &[Rc<Program>]| {
+        links.iter().for_each(|link| link.set(Mode::Lossy));
+        let lines = Line::form_all(&scene, programs);
+        for link in &links {
+            link.set(Mode::Lossy);
+            link.reset();
+        }
+        lines
+    };
+    let (python, others): (Vec<_>, Vec<_>) =
+        programs.iter().cloned().partition(|it| matches!(it.language, Language::Python));
 
-    for link in &links {
-        link.set(Mode::Lossy);
-        link.reset();
-    }
+    let lines = form_and_break(&others);
     scene.until_last(&mirrors, scene.change_keys());
     lines.into_iter().for_each(|line| line.serve(&scene));
+    // Without `pid`, a Python waiter leaves the queue with its connection, as a killed one must.
+    for line in form_and_break(&python) {
+        Line { is_ordered: false, ..line }.serve(&scene);
+    }
     assert!(links.iter().all(|link| link.lost() > 0));
     scene.finish();
 }
