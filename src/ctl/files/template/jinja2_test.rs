@@ -106,7 +106,8 @@ const USES: &str = "‹-2›|abs;‹'YQ=='›|b64decode;‹'a'›|b64encode;‹[
     ‹'a b'›|title;‹{'b':[{'d':‹1›,'c':2}],'a':2}›|tojson;‹'xa'›|trim(‹'x'›);‹'a'›|upper;\
     ‹'abc def ghi jkl mno'›|truncate(length=‹9›);‹[‹1›,1]›|unique|list;‹'a b'›|urlencode;\
     ‹{‹'b'›:‹1›,'a':2}›|urlencode;‹'a'›|word;‹[1]›|zip(‹[2]›)|list;‹namespace(a=‹1›)›|attr(‹'a'›);\
-    ‹1› is bool;‹true› is boolean;‹1› is defined;‹4› is divisibleby(‹2›);‹'ab'› is endingwith(‹'b'›);\
+    ‹1› is bool;\
+    ‹true› is boolean;‹1› is defined;‹4› is divisibleby(‹2›);‹'ab'› is endingwith(‹'b'›);\
     ‹1› is eq(‹1›);‹1› is equalto(‹1›);‹'a'› is escaped;‹2› is even;‹false› is false;\
     ‹1.5› is float;‹'abs'› is filter;‹1› is ge(‹1›);‹1› is greaterthan(‹1›);‹1› is gt(‹1›);\
     ‹1› is in(‹[‹1›]›);‹1› is int;‹1› is integer;‹[]› is iterable;‹1› is le(‹1›);\
