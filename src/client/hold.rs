@@ -127,7 +127,7 @@ impl HoldNote {
 #[derive(Debug)]
 pub struct Hold {
     client: Client,
-    fence: Fence,
+    fence: Box<Fence>,
     lease: OwnLease,
     state: watch::Receiver<HoldState>,
     takeover: Arc<OnceLock<String>>,
@@ -170,7 +170,7 @@ impl Hold {
             takeover: takeover.clone(),
         };
         tokio::spawn(follower.run(place));
-        Self { client, fence, lease, state, takeover }
+        Self { client, fence: Box::new(fence), lease, state, takeover }
     }
 
     /// Returns the fencing token, which is greater for every later holder. Send it with each
@@ -182,7 +182,7 @@ impl Hold {
 
     /// Returns the condition for writes that only this holder may make: see [`Client::with_fence`].
     pub fn fence(&self) -> Fence {
-        self.fence.clone()
+        Fence::clone(&self.fence)
     }
 
     /// Returns the lease of the lock. Keys with this lease are deleted when the lock is released or

@@ -27,7 +27,8 @@ pub(super) fn check_filter(state: &mut State, name: &str, all: &[Value]) -> Resu
         "d" | "default" => return Ok(()),
         "bool" | "pprint" | "string" | "tojson" => {}
         "float" | "int" if !arguments.is_empty() || options.has("default") => {}
-        "chain" | "format" | "join" | "zip" => all.iter().try_for_each(not_none)?,
+        "chain" | "join" | "zip" => all.iter().try_for_each(not_none)?,
+        "format" => check_printed(all)?,
         "urlencode" if items.kind() == ValueKind::Map => {
             items.try_iter()?.try_for_each(|name| not_none(&items.get_item(&name)?))?;
         }
@@ -52,7 +53,10 @@ pub(super) fn check_filter(state: &mut State, name: &str, all: &[Value]) -> Resu
         }
         "dictsort" => check_order("sort", "name", items),
         "groupby" if options.has("default") || arguments.len() > 1 => Ok(()),
-        "groupby" | "join" | "sum" | "unique" => {
+        "join" => attributes_of(state, items, attribute)?
+            .try_iter()?
+            .try_for_each(|it| all_defined(state, &it).and(not_none(&it))),
+        "groupby" | "sum" | "unique" => {
             attributes_of(state, items, attribute).and_then(|it| all_defined(state, &it))
         }
         "map" if !arguments.is_empty() => check_each(state, check_filter, items, arguments),
@@ -92,18 +96,29 @@ pub(super) fn check_test(state: &mut State, name: &str, all: &[Value]) -> Result
 }
 
 pub(super) fn check_method(state: &mut State, name: &str, all: &[Value]) -> Result<(), Error> {
+    match (name, all) {
+        ("format", _) => check_printed(all)?,
+        ("join", [_, items]) if items.is_none() => not_none(items)?,
+        ("join", [_, items]) => {
+            items.try_iter().into_iter().flatten().try_for_each(|it| not_none(&it))?;
+        }
+        _ => {}
+    }
     let checked = match (name, all) {
         // The default of `get` and the items of `loop.cycle` are only passed on.
         ("get", [_, key, _]) => std::slice::from_ref(key),
         ("cycle", _) => &[],
         ("count", _) => all,
-        ("format", _) if all.iter().any(Value::is_none) => {
-            return all.iter().try_for_each(not_none);
-        }
-        ("join", [_, items]) if items.is_none() => return not_none(items),
         _ => all.get(1..).unwrap_or_default(),
     };
     checked.iter().try_for_each(|argument| all_defined(state, argument))
+}
+
+/// Fails if an argument is `none`, whether it is given by position or by name.
+fn check_printed(all: &[Value]) -> Result<(), Error> {
+    let (arguments, options): (&[Value], Kwargs) = from_args(all)?;
+    arguments.iter().try_for_each(not_none)?;
+    options.args().try_for_each(|name| not_none(&options.peek::<Value>(name)?))
 }
 
 /// Checks a call for each item. `call` has the name of a filter or a test, and its arguments.

@@ -30,7 +30,10 @@ pub(super) fn check_operator(state: &State, operator: &str, all: &[Value]) -> Re
     all.iter().step_by(step).try_for_each(|operand| defined(state, operand))?;
     match (operator, all) {
         ("if", [it]) if it.is_true() && it.as_str().and_then(parse_bool) == Some(false) => {
-            Err(refused("this text would count as true: write `| bool`, or `!= \"\"` for any text"))
+            Err(refused(
+                "this text would count as true: write `| bool`, or `!= \"\"` for any text; in \
+                 `select` and its like, add the argument \"bool\"",
+            ))
         }
         ("+", _) if all.iter().all(is_plain_number) => {
             Err(refused(format!("cannot add numbers as text: {CONVERT}, or join it with `~`")))

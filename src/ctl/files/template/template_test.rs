@@ -163,7 +163,9 @@ fn none_does_not_become_text() {
     for code in filtered.iter().map(String::as_str).chain(others) {
         check("", &format!("{{% set n = {{}}.get('typo') %}}{{{{ {code} }}}}"), Err("is none"));
     }
-    for code in ["n", "'a' ~ n", "'{}'.format(n)", "'%s' | format(n)", "n | default(1)"] {
+    let formatted = ["'{}'.format(n)", "'{a}'.format(a=n)", "'%s' | format(n)"];
+    let joined = ["'a' ~ n", "[1, n] | join", "''.join(['a', n])"];
+    for code in [formatted, joined, ["n", "n | default(1)", "n or n"]].concat() {
         check("", &format!("{{% set n = {{}}.get('typo') %}}{{{{ {code} }}}}"), Err("is none"));
     }
     check("", "{% for a in none %}{% endfor %}", Err("is none"));
