@@ -126,12 +126,17 @@ watchdog() {
 }
 
 files() {
+    MACHINES=web1 put_file /etc/quorumd/loud.j2 '{{ key("app/motd") | upper }}'
     MACHINES=web1 put_file /etc/quorumd/files.yaml 'files_directories: [/run/quorumd-files]' \
-        'files: {motd: {path: /run/quorumd-files/motd, key: app/motd, mode: "0644"}}'
+        'files:' \
+        '  motd: {path: /run/quorumd-files/motd, key: app/motd, mode: "0644"}' \
+        '  loud: {path: /run/quorumd-files/loud, template: loud.j2, keys: [app/motd]}'
     inside web2 quorumctl put app/motd hello >/dev/null
     inside web1 systemctl start quorumd-files
     until_so 10 "the file is written" is hello "inside web1 cat /run/quorumd-files/motd"
-    shown "quorumd-files writes a file in its sandbox"
+    until_so 10 "the template is rendered" is HELLO "inside web1 cat /run/quorumd-files/loud"
+    inside web1 systemctl reload quorumd-files
+    shown "quorumd-files writes a file, and renders and checks a template, in its sandbox"
 }
 
 wrong_configuration() {
