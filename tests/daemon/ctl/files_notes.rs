@@ -70,7 +70,8 @@ fn the_name_of_a_publisher_belongs_to_one_configuration() {
 fn a_renamed_publisher_finds_its_note_even_after_another_has_taken_the_name() {
     let cluster = start(1, "");
     let node = &cluster.nodes[0];
-    let keys = |prefix: &str| expect_ctl(&node.socket, 0, &format!("list {prefix}"));
+    let own = format!("{}/", node.get("/v1/status").json()["node"].as_str().unwrap());
+    let keys = || expect_ctl(&node.socket, 0, &format!("list {own}")).replace(&own, "");
     let publish = |app: &str, name: &str, prefix: &str| {
         let entry = format!("publish: {{{name}: {{directory: {app}, prefix: '{prefix}'}}}}");
         configure_app(node, app, &entry);
@@ -79,20 +80,20 @@ fn a_renamed_publisher_finds_its_note_even_after_another_has_taken_the_name() {
         fs::create_dir_all(node.home.join(app)).unwrap();
         fs::write(node.home.join(app).join(file), "1").unwrap();
     }
-    publish("web", "certs", "n1/");
+    publish("web", "certs", &own);
     run_app(node, "web", "--once", 0);
 
-    publish("web", "second", "n1/");
+    publish("web", "second", &own);
     fs::remove_file(node.home.join("web/a")).unwrap();
     run_app(node, "web", "--once", 0);
-    assert_eq!(keys("n1/"), "n1/b\t1\nn1/c\t1\n");
+    assert_eq!(keys(), "b\t1\nc\t1\n");
 
-    publish("web", "third", "n1/");
+    publish("web", "third", &own);
     publish("mail", "second", "mail/");
     run_app(node, "mail", "--once", 0);
     fs::remove_file(node.home.join("web/b")).unwrap();
     run_app(node, "web", "--once", 0);
-    assert_eq!(keys("n1/"), "n1/c\t1\n");
+    assert_eq!(keys(), "c\t1\n");
 
     // Another spelling of the prefix is no reason to accept a mount point.
     publish("web", "third", "{node}/");
@@ -100,7 +101,7 @@ fn a_renamed_publisher_finds_its_note_even_after_another_has_taken_the_name() {
     fs::create_dir(node.home.join("web")).unwrap();
     fs::write(node.home.join("web/NOT_MOUNTED"), "").unwrap();
     assert!(run_app(node, "web", "--once", 1).contains("none of the published files"));
-    assert_eq!(keys("n1/"), "n1/c\t1\n");
+    assert_eq!(keys(), "c\t1\n");
 }
 
 #[test]

@@ -13,6 +13,7 @@ use super::{file, one_node, path};
 use crate::ctl::cli::{expect_failure, expect_success};
 use crate::support::harness::{Cluster, Process, ctl, expect_ctl, quorumctl, signal, wait_until};
 use crate::support::http::{get, post, put};
+use crate::support::sidecar::differs;
 
 /// Returns a socket that leads to the daemon, and a function that takes what it has received.
 fn recorder(cluster: &Cluster) -> (PathBuf, impl Fn() -> String + use<>) {
@@ -62,7 +63,8 @@ fn a_plain_put_is_one_request() {
 fn a_put_spares_a_key_that_is_leased_at_the_last_moment() {
     // The second value fits no transaction, and no transaction may write the last key.
     let escapes = "\u{1}".repeat(1_000);
-    for (key, value) in [("k", "v"), ("k", &escapes), ("_paused/k", "v")] {
+    let own_key = (!differs("administration")).then_some(("_paused/k", "v"));
+    for (key, value) in [("k", "v"), ("k", &escapes)].into_iter().chain(own_key) {
         let cluster = one_node("limits: {value_bytes: 1KiB, request_bytes: 4KiB}\n");
         let lease = grant(&cluster);
         let socket = overtaken_by(&cluster, format!("/v1/kv/{key}?lease={lease}"));
