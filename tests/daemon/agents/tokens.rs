@@ -65,7 +65,7 @@ fn a_token_precedes_its_cluster_and_outlives_a_reinstall_but_not_a_rotation() {
     assert!(ctl(&node.socket, &["ca", "rotate"]).2.contains("give all agents new tokens"));
     assert!(node.get("/v1/ca").json()["phase"].is_null());
     expect_ctl(&node.socket, 0, "ca rotate --force");
-    wait_until("the rotation ends", || node.get("/v1/ca").json()["phase"].is_null().then_some(()));
+    node.until_rotated();
     connected.get("/v1/status").expect(200);
     assert!(connect("old").is_err());
 

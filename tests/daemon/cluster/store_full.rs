@@ -34,6 +34,8 @@ fn jobs_and_administration_work_in_a_full_store() {
         expect_success(&socket, &line.split(' ').collect::<Vec<_>>());
     }
 
+    // No token is issued for an authority that is about to be retired.
+    hosts.nodes[0].until_rotated();
     let token = hosts.token(0, &[]);
     let second = hosts.host("web2");
     let joined = hosts.join(second, &token, &[]);

@@ -668,6 +668,13 @@ impl Node {
         });
     }
 
+    /// Waits until no rotation of the authority is under way.
+    #[track_caller]
+    pub fn until_rotated(&self) {
+        let has_ended = || self.get("/v1/ca").json()["phase"].is_null();
+        wait_until("the rotation ends", || has_ended().then_some(()));
+    }
+
     /// Waits until the node serves a linearizable read.
     #[track_caller]
     pub fn until_readable(&self) {

@@ -416,9 +416,7 @@ fn certificates_and_pending_joins_of_format_3_survive_the_upgrade() {
 
     // A rotation ends only when every member has renewed its certificate.
     expect_ctl(&members[0].socket, 0, "ca rotate");
-    wait_until("the rotation ends", || {
-        members[0].get("/v1/ca").json()["phase"].is_null().then_some(())
-    });
+    members[0].until_rotated();
 }
 
 fn stored_number(directory: &Path, file: &str) -> u64 {

@@ -196,7 +196,7 @@ fn a_rotation_whose_new_key_was_lost_can_begin_again() {
     until_problem(voter, "ca_rotation_stuck", "`quorumctl ca rotate` again");
     ctl(voter, "ca rotate");
     ctl(voter, "members remove dead");
-    wait_until("the rotation ends", || voter.get("/v1/ca").json()["phase"].is_null().then_some(()));
+    voter.until_rotated();
 }
 
 #[test]

@@ -197,7 +197,7 @@ fn a_member_says_why_a_rotation_waits_for_it() {
     assert!(said(&doctor).contains("old authority stays trusted"), "{}", said(&doctor));
 
     fs::remove_dir(obstacle).unwrap();
-    wait_until("the rotation ends", || node.get("/v1/ca").json()["phase"].is_null().then_some(()));
+    node.until_rotated();
     assert_eq!(problem(node, "ca_rotation_stuck"), None);
 }
 

@@ -240,7 +240,7 @@ fn first_host_is_lost_with_the_only_key_of_the_authority() {
 
 fn rotate(node: &Node) {
     run(node, documented("quorumctl ca rotate"));
-    wait_until("the rotation ends", || node.get("/v1/ca").json()["phase"].is_null().then_some(()));
+    node.until_rotated();
 }
 
 fn credentials(node: &Node) -> Credentials {

@@ -41,9 +41,7 @@ fn until_no_joins(hosts: &Hosts) {
 /// Returns what the command has printed.
 fn rotate(hosts: &Hosts) -> String {
     let output = ctl(hosts, "ca rotate", 0);
-    wait_until("the rotation ends", || {
-        hosts.nodes[0].get("/v1/ca").json()["phase"].is_null().then_some(())
-    });
+    hosts.nodes[0].until_rotated();
     output
 }
 

@@ -130,7 +130,7 @@ fn a_known_copy_that_has_missed_a_ca_rotation_exits_unless_it_has_its_own_names(
 
     let voter = &lan.hosts[0];
     expect_ctl(&voter.socket, 0, "ca rotate");
-    wait_until("the rotation ends", || voter.get("/v1/ca").json()["phase"].is_null().then_some(()));
+    voter.until_rotated();
     lan.run_voter(COPIES[0], BY_NAME);
     lan.assert_color(&COPIES[..2], "blue");
 
