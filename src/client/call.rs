@@ -412,6 +412,7 @@ impl Client {
         loop {
             let error = match self.once(&call.shortened(longest)).await {
                 Err(error) if error.is_transient() => error,
+                Err(error) if perhaps_applied.is_some() => return Err(error.after_unknown()),
                 response => return response,
             };
 

@@ -121,6 +121,18 @@ impl Error {
         }
     }
 
+    /// Corrects the error of a retry whose earlier attempt may have been applied. These refusals
+    /// arise before the cluster looks for that attempt, so they say nothing about it.
+    pub(super) fn after_unknown(mut self) -> Self {
+        if let Self::Problem(problem) = &mut self
+            && matches!(problem.code, Code::Forbidden | Code::TooLarge)
+        {
+            problem.applied = Some(Applied::Maybe);
+            problem.detail += "; an earlier attempt may have been applied";
+        }
+        self
+    }
+
     pub(super) fn unexpected(status: u16, detail: impl ToString) -> Self {
         Self::Unexpected { status, detail: detail.to_string() }
     }

@@ -2,12 +2,14 @@
 
 import {randomUUID} from 'node:crypto';
 import {durationText, encode, type Json, parse} from './codec.js';
-import {Invalid, isTransient, problemOf, type QuorumdError} from './errors.js';
+import {Invalid, isTransient, Problem, problemOf, type QuorumdError} from './errors.js';
 import type {Pool} from './http.js';
 import {now, pauses, within} from './wait.js';
 
 /** Additional time for a response that the daemon sends just before the time limit. */
 export const RESPONSE_GRACE = 2000;
+/** These refusals arise before the cluster looks for an earlier attempt. */
+const REFUSED_UNSEEN = new Set(['forbidden', 'too_large']);
 /** How long a call that ends waits for its release. */
 export const LEAVE_WITHIN = 3000;
 // The cluster remembers an idempotency key for ten minutes, which leaves one for a delayed attempt.
@@ -55,6 +57,7 @@ export class Daemon {
       try {
         return await this.once(keyed);
       } catch (error) {
+        if (unknown && error instanceof Problem && REFUSED_UNSEEN.has(error.code)) throw unknown;
         if (!isTransient(error)) throw error;
         if (key && error.applied === 'maybe') {
           unknown = error;

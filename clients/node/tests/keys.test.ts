@@ -87,6 +87,20 @@ test('errors say whether a write may have been applied', async t => {
   await assert.rejects(cancelled, RangeError);
 });
 
+test('a refused retry does not hide that a write may have been applied', async t => {
+  const body = '{"status":403,"code":"forbidden","applied":"no"}';
+  let requests = 0;
+  const {socket} = await serve(t, connection =>
+    connection.once('data', () => {
+      const refusal = `HTTP/1.1 403 No\r\nContent-Length: ${body.length}\r\n\r\n${body}`;
+      connection.end(++requests === 1 ? '' : refusal);
+    }),
+  );
+  const put = new Client({socket, retryFor: Infinity}).put('x', 'y');
+  await assert.rejects(put, {applied: 'maybe'});
+  assert.equal(requests, 2);
+});
+
 test('the greatest revision is exact, and a greater one is not rounded', async t => {
   let revision = '9007199254740991';
   const {socket} = await serve(t, connection =>

@@ -1,6 +1,5 @@
 //! The commands for keys: `put`, `get`, `delete`, `list`, `txn` and `compact`.
 
-mod repeat;
 pub(super) mod slips;
 
 use std::ffi::OsString;
@@ -18,8 +17,7 @@ use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS, US
 use quorumd_support::os::{decode_text, read_at_most};
 use quorumd_support::terminal::{escaped, print_note};
 
-use self::repeat::Written;
-use self::slips::{delete_unless_mixed, put_unless_leased};
+use self::slips::{Written, delete_unless_mixed, put_unless_leased};
 use crate::hints::hint_at_glob;
 use crate::output::{Output, bytes_of, print_raw, record_page};
 use crate::session::{Session, WriteArgs};

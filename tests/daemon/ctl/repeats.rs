@@ -1,4 +1,4 @@
-//! Tests a `put` and a `delete --prefix` whose first response is lost.
+//! Tests a `put`, a `delete --prefix` and a `txn` whose first response is lost.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -88,4 +88,16 @@ fn a_put_whose_retry_is_refused_is_not_written_twice() {
         assert!(said.contains("the retry is refused"), "{said}");
         assert_eq!(get(cluster.socket(0), "/v1/kv/k").number("quorumd-version"), 1);
     }
+}
+
+#[test]
+fn a_refused_retry_does_not_hide_that_a_transaction_may_have_been_applied() {
+    let problem = json!({"type": "/problems/forbidden", "title": "Forbidden", "status": 403,
+        "detail": "the retry is refused", "code": "forbidden", "applied": "no"});
+    let (cluster, socket) = lossy_node(move |_| (403, problem.clone()));
+    let file = cluster.directory.path().join("txn");
+    std::fs::write(&file, r#"{"then":[{"put":{"key":"k","value":"v"}}]}"#).unwrap();
+    let said = expect_ctl(&socket, 6, &format!("txn {} --retry-for 1m", file.display()));
+    assert!(said.contains("an earlier attempt may have been applied"), "{said}");
+    get(cluster.socket(0), "/v1/kv/k").expect(200);
 }

@@ -21,6 +21,8 @@ T = TypeVar("T")
 ANSWER_GRACE = 2.0
 # The cluster remembers an idempotency key for ten minutes, which leaves one for a delayed attempt.
 _REPEAT_WITHIN = 9 * 60.0
+# These refusals arise before the cluster looks for an earlier attempt, and say nothing about it.
+_REFUSED_UNSEEN = ("forbidden", "too_large")
 # The daemon refuses a longer head without saying why.
 _TARGET_BYTES_MAX = 60_000
 
@@ -190,6 +192,8 @@ class Call:
             try:
                 return await attempt(min(self._timeout, key_expires - sent), deadline)
             except Error as error:
+                if unknown and error.code in _REFUSED_UNSEEN:
+                    raise unknown from error
                 if not error.is_transient:
                     raise
                 if error.applied == "maybe" and "idempotency-key" in self.headers:

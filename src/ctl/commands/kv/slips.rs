@@ -12,15 +12,15 @@ use quorumd_base::{is_activity_record, is_reserved, is_reserved_prefix, limits};
 use quorumd_client::messages::{AccessCheckRequest, AccessRight, DeleteAnswer, PutAnswer};
 use quorumd_client::{
     Applied, Client, Code, Compare, CompareOp, Error, Field, GetOptions, HexId, ListOptions,
-    LogOptions, Operand, PutCondition, PutOptions, ReadOptions, Record, Target, TxnOperation,
-    TxnRequest, TxnResult, WriteOptions,
+    LogOptions, Operand, PutCondition, PutOptions, ReadOptions, Record, Target, TxnAnswer,
+    TxnOperation, TxnRequest, TxnResult, WriteOptions,
 };
 use quorumd_supervisor::exit::{Failure, USAGE};
 use quorumd_supervisor::retry::retry_unavailable;
 use quorumd_support::terminal::escaped;
+use serde::Serialize;
 use tokio::time::timeout;
 
-use super::repeat::{Written, try_txn};
 use crate::commands::access::right_to_prefix;
 use crate::commands::key_log::pages::read_back;
 
@@ -28,6 +28,17 @@ use crate::commands::key_log::pages::read_back;
 const RIGHT_CHECK_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum number of times that a put reads and writes a key which others keep changing.
 const SWAPS_MAX: usize = 20;
+
+/// The response to a write that was applied.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub(super) enum Written<T> {
+    Whole(T),
+    /// The response to a retry, if the cluster had no room to remember the results.
+    Bare {
+        revision: u64,
+    },
+}
 
 /// Sets a key, unless it is attached to a lease, from which a plain write would detach it.
 pub(super) async fn put_unless_leased(
@@ -52,7 +63,7 @@ pub(super) async fn put_unless_leased(
         return read_and_swap(client, &key, value, options).await.map(Written::Whole);
     }
 
-    let response = match try_txn(client, &request, &mut options.write).await? {
+    let response = match try_txn(client, &request, &mut options.write).await {
         Ok(response) => response,
         // The comparison needs the right to read.
         Err(error) if is_refused_with(&error, Code::Forbidden) => {
@@ -114,6 +125,18 @@ async fn read_and_swap(
     }
 }
 
+/// Sends a transaction, and takes the time off the retries, because another write may follow.
+async fn try_txn(
+    client: &Client,
+    request: &TxnRequest,
+    write: &mut WriteOptions,
+) -> Result<TxnAnswer, Error> {
+    let began = Instant::now();
+    let result = client.txn(request, write).await;
+    write.retry_for = write.retry_for.map(|limit| limit.saturating_sub(began.elapsed()));
+    result
+}
+
 fn is_refused_with(error: &Error, code: Code) -> bool {
     error.code() == Some(code) && error.applied() == Applied::No
 }
@@ -165,7 +188,7 @@ pub(super) async fn delete_unless_mixed(
 
     let then = targets.into_iter().map(TxnOperation::Delete).collect();
     let request = TxnRequest { then, ..TxnRequest::default() };
-    match try_txn(client, &request, &mut write).await? {
+    match try_txn(client, &request, &mut write).await {
         Ok(response) if response.results.len() < request.then.len() => {
             Ok(Written::Bare { revision: response.revision })
         }
