@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use hyper::Method;
+use quorumd_base::limits::TTL_DEFAULT;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::background::Background;
@@ -33,8 +34,6 @@ const RESUME_WITHIN: Duration = Duration::from_secs(30);
 pub(super) const RESUME_PAUSE: Duration = Duration::from_millis(100);
 /// The age from which the `wait` of a request is corrected by another request.
 const OUTDATED_AFTER: Duration = Duration::from_secs(1);
-/// The TTL of a lease, unless the caller sets another one. It is also the daemon's default.
-const TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 /// Options for acquiring a lock.
 #[derive(Clone, Debug, Default)]
@@ -121,6 +120,8 @@ struct Entry {
     connecting: Background<Lines>,
     /// The daemon's messages. `None` after the connection broke.
     lines: Option<Lines>,
+    /// When the read that is under way has missed two messages.
+    silence_ends: Option<Instant>,
     /// The token of a grant whose lease is not confirmed yet.
     token: Option<u64>,
     confirming: Background<BootInstant>,
@@ -164,6 +165,9 @@ impl Client {
     }
 
     /// Requests a lock. The result reports the caller's progress in the queue.
+    ///
+    /// With [`Client::with_pid`] behind an agent, a waiter that is not polled for its TTL is no
+    /// longer renewed. It then loses its place, and queues again when it is polled.
     pub async fn acquire(
         &self,
         name: impl AsRef<[u8]>,
@@ -318,6 +322,7 @@ impl Acquiring {
             is_watched: lines.as_ref().is_some_and(|lines| lines.watches_pid),
             connecting: Background::new(),
             lines,
+            silence_ends: None,
             token: None,
             confirming: Background::new(),
         });
@@ -373,7 +378,7 @@ impl Acquiring {
     }
 
     fn entry_request(&self, ttl: Option<Duration>) -> Result<EntryRequest, Error> {
-        let ttl = ttl.unwrap_or(TTL_DEFAULT);
+        let ttl = ttl.unwrap_or(TTL_DEFAULT.as_duration());
         let pid = self.names_pid().then_some("self");
         let idempotency_key = Some(IdempotencyKey::random());
         let call = self.call(None, Some(ttl))?.query_some("pid", pid);
@@ -455,10 +460,16 @@ impl Acquiring {
     async fn read(&mut self) -> Result<Option<Turn>, Error> {
         let entry = self.entry();
         let lines = entry.lines.as_mut().expect("`next` has just checked this");
+        let silence_max = waiter_silence_max(entry.lease.lease().ttl);
+        let silence_ends = *entry.silence_ends.get_or_insert(Instant::now() + silence_max);
         let read = tokio::select! {
-            read = lines.next() => read,
+            biased;
             never = &mut entry.renewals => match never {},
+            read = lines.next() => read,
+            // Closing any other stream would give up the place.
+            () = sleep_until(silence_ends), if entry.outlasts_streams => Ok(None),
         };
+        entry.silence_ends = None;
         match read {
             Ok(Some(line)) => match message(&line)? {
                 PlaceMessage::Waiting { position, holders, holder_count, .. } => {
@@ -550,6 +561,11 @@ impl Acquiring {
         let place = lines.map(|lines| (call, lines));
         Ok(Some(Hold::follow(self.client.clone(), fence, lease, valid_until, place)))
     }
+}
+
+/// Returns the time after which a waiter has missed two messages.
+fn waiter_silence_max(ttl: Duration) -> Duration {
+    2 * (ttl / 3).min(Duration::from_secs(3)) + Duration::from_secs(1)
 }
 
 async fn first_confirmation(lease: &Lease) -> Result<BootInstant, Error> {

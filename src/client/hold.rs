@@ -235,6 +235,23 @@ impl Hold {
         (!holds).then(|| Loss::Reported { reason: "the place was released".to_owned() })
     }
 
+    /// Releases the lock after its work. Returns a loss that comes to light meanwhile. After any
+    /// other failure, the release continues in the background.
+    pub(super) async fn release_after_work(self) -> Option<Loss> {
+        let state = self.state.clone();
+        let released = timeout(LEAVE_WITHIN, self.release()).await;
+        match (released, &state.borrow().condition) {
+            (Ok(Err(error)), _) if error.code() == Some(Code::LeaseNotFound) => {
+                Some(Loss::lease_ended())
+            }
+            // Any other loss may be the effect of this release.
+            (_, Condition::Lost(loss)) if Remark::read(loss.reason()) == Remark::Released => {
+                Some(loss.clone())
+            }
+            _ => None,
+        }
+    }
+
     /// Waits until [`loss_within`](Self::loss_within) returns a loss.
     pub(super) async fn lost_within(&self, grace: Duration) -> Loss {
         tokio::select! {

@@ -15,12 +15,12 @@ use super::candidate::Candidate;
 use super::error::Error;
 use super::hold::{Hold, Loss};
 use super::leadership::Leadership;
-use super::messages::Code;
-use super::own_lease::LEAVE_WITHIN;
 use super::timing::Timing;
 
 /// A daemon that was never reached gets this long to start. After that, its path is probably wrong.
 const REACH_WITHIN: Duration = Duration::from_secs(5);
+/// The daemon ends a wait, unless it hangs. Then the wait ends this much later.
+const HANG_MAX: Duration = Duration::from_secs(5);
 
 impl Client {
     /// Waits for a lock, runs `work` for any length of time, and releases the lock.
@@ -29,8 +29,10 @@ impl Client {
     /// The result is then [`Error::Lost`], as it is if `work` has returned after a loss. Tasks and
     /// threads that `work` has started are not stopped.
     ///
-    /// Only `options.wait` limits the wait, even while the daemon is down or has no leader. But if
-    /// this client has never reached its daemon, this fails with [`Error::Connect`] after 5 s.
+    /// Only `options.wait` limits the wait, even while the daemon is down or has no leader. A hung
+    /// daemon adds up to 5 s. If this client has never reached its daemon, this fails with
+    /// [`Error::Connect`] after 5 s.
+    ///
     /// Dropping this future drops the work, and then releases the lock or leaves the queue.
     pub async fn run_locked<T>(
         &self,
@@ -43,14 +45,9 @@ impl Client {
             Some(Duration::ZERO) => self.acquire(name, options).await?,
             _ => Acquiring::persistent(self, name.as_ref(), options),
         };
-        let hold = loop {
-            match waiter.next().await {
-                Ok(Turn::Held(hold)) => break hold,
-                Ok(Turn::Waiting { .. }) => {}
-                Err(Error::TimedOut { .. }) if !waiter.is_overdue() => {}
-                Err(error) => return Err(error),
-            }
-        };
+        let limit = options.wait.map_or(Duration::MAX, |wait| wait.saturating_add(HANG_MAX));
+        let turn = timeout(limit, turn_of(&mut waiter)).await;
+        let hold = turn.map_err(|_| Error::TimedOut { waited: limit })??;
 
         let grace = hold.ttl() / 10;
         let outcome = until_lost(work(&hold), || hold.loss_within(grace), hold.lost_within(grace));
@@ -59,12 +56,9 @@ impl Client {
             lost => lost,
         };
 
-        // After any other failure, the release continues in the background.
-        let released = timeout(LEAVE_WITHIN, hold.release()).await;
-        let had_ended = matches!(released, Ok(Err(it)) if it.code() == Some(Code::LeaseNotFound));
-        match outcome {
-            Ok(_) if had_ended => Err(Error::Lost(Loss::lease_ended())),
-            outcome => outcome.map_err(Error::Lost),
+        match (outcome, hold.release_after_work().await) {
+            (Ok(result), None) => Ok(result),
+            (Err(loss), _) | (_, Some(loss)) => Err(Error::Lost(loss)),
         }
     }
 
@@ -124,6 +118,18 @@ impl Candidate {
         // If this fails, the queue entry expires by itself.
         let _ = self.hand_over().await;
         Ok(result)
+    }
+}
+
+/// Waits for the lock, also through outages of any length.
+async fn turn_of(waiter: &mut Acquiring) -> Result<Hold, Error> {
+    loop {
+        match waiter.next().await {
+            Ok(Turn::Held(hold)) => return Ok(hold),
+            Ok(Turn::Waiting { .. }) => {}
+            Err(Error::TimedOut { .. }) if !waiter.is_overdue() => {}
+            Err(error) => return Err(error),
+        }
     }
 }
 

@@ -14,6 +14,7 @@ use super::cancel_test::{beside_timer, broken, in_turn};
 use super::{AcquireOptions, Client, Error, Loss};
 
 const HELD: &str = r#"{"state":"held","token":7,"lease":"a1","valid_for_ms":9000}"#;
+const WAITING: &str = r#"{"state":"waiting","token":7,"lease":"a1","position":1}"#;
 
 fn own_lease() -> AcquireOptions {
     AcquireOptions { outlives_process: true, ..AcquireOptions::default() }
@@ -83,6 +84,53 @@ async fn a_release_that_finds_no_lease_is_a_loss() {
 }
 
 #[tokio::test]
+async fn a_loss_that_is_read_only_during_a_failing_release_is_reported() {
+    let (stream, held) = StreamHandle::new();
+    stream.line(HELD);
+    let entry = in_turn(vec![held]);
+    let daemon = ScriptedDaemon::start(move |seen| match &*seen.method {
+        "DELETE" => Reply::Silence,
+        _ if seen.target == "/v1/locks/l" => entry(),
+        _ => Reply::json(200, r#"{"lease":"a1","ttl_ms":600000,"valid_for_ms":500000}"#),
+    });
+    let (client, options) = (Client::new(&daemon.socket), own_lease());
+    let done = client.run_locked("l", &options, async |_| {
+        stream.line(r#"{"state":"lost","reason":"the place was released"}"#);
+    });
+    assert!(matches!(done.await, Err(Error::Lost(Loss::Reported { .. }))));
+}
+
+#[tokio::test]
+async fn a_hung_daemon_does_not_prolong_the_wait_for_ever() {
+    let (stream, open) = StreamHandle::new();
+    stream.line(WAITING);
+    let entry = in_turn(vec![open]);
+    let daemon = ScriptedDaemon::start(move |seen| match &*seen.target {
+        "/v1/locks/l" => entry(),
+        _ => lease_granted(),
+    });
+    let options = AcquireOptions { wait: Some(Duration::from_millis(1)), ..Default::default() };
+    let done = Client::new(&daemon.socket).run_locked("l", &options, async |_| ()).await;
+    assert!(matches!(done, Err(Error::TimedOut { .. })), "{done:?}");
+}
+
+#[tokio::test]
+async fn a_waiter_whose_stream_is_silent_asks_again_under_its_lease() {
+    let [(first, silent), (second, held)] = [StreamHandle::new(), StreamHandle::new()];
+    first.line(WAITING);
+    second.line(HELD);
+    let entry = in_turn(vec![silent, held]);
+    let daemon = ScriptedDaemon::start(move |seen| match &*seen.target {
+        "/v1/locks/l" => entry(),
+        _ => Reply::json(200, r#"{"lease":"a1","ttl_ms":600000,"valid_for_ms":500000}"#),
+    });
+    let options = AcquireOptions { ttl: Some(Duration::from_millis(300)), ..own_lease() };
+    let waiter = Acquiring::persistent(&Client::new(&daemon.socket), b"l", &options);
+    assert_eq!(waiter.held().await.unwrap().token(), 7);
+    assert_eq!(writes(&daemon)[1].body, r#"{"lease":"a1"}"#);
+}
+
+#[tokio::test]
 async fn a_member_that_refuses_to_create_the_lease_gets_two_requests_instead() {
     let refusal = Reply::problem(400, "invalid_request", "no");
     let daemon = locking(vec![refusal], 60_000, lease_revoked);
@@ -147,7 +195,7 @@ async fn a_lock_without_pid_has_an_entry_that_ends_with_its_stream() {
 #[tokio::test]
 async fn a_waiter_that_hears_nothing_stops_renewing() {
     let (stream, open) = StreamHandle::new();
-    stream.line(r#"{"state":"waiting","token":7,"lease":"a1","position":1}"#);
+    stream.line(WAITING);
     let entry = in_turn(vec![open]);
     let daemon = ScriptedDaemon::start(move |seen| match &*seen.target {
         "/v1/locks/l" => entry(),

@@ -359,6 +359,21 @@ class WithDaemon(Case):
         self.assertEqual(tokens, sorted(set(tokens)))
         until(lambda: not self.leader())
 
+    def test_run_campaigns_again_if_the_work_raises_after_a_loss(self) -> None:
+        tokens: list[int] = []
+
+        def work(leadership: quorumd.Leadership) -> None:
+            tokens.append(leadership.token)
+            if len(tokens) == 1:
+                self.other.resign(self.name, leadership.token)
+                leadership.lost(PATIENCE)
+            self.client.put(self.name, "written", fence=leadership.fence())
+
+        with self.assertLogs("quorumd", "WARNING") as logs:
+            self.client.candidate(self.name).run(work, grace=3600)
+        self.assertEqual((len(tokens), self.value(self.name)), (2, b"written"))
+        self.assertIn("LockNotHeld", logs.output[0])
+
     def test_run_ends_with_leave_and_with_the_loss_of_another_lock(self) -> None:
         def lose_a_lock(_: quorumd.Leadership) -> None:
             with self.client.lock(self.name) as hold:

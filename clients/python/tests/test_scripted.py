@@ -10,6 +10,8 @@ import sys
 import time
 import tracemalloc
 import unittest
+from collections.abc import Callable, Coroutine
+from typing import Any
 from unittest import mock
 
 import quorumd
@@ -46,6 +48,12 @@ class Scripted(unittest.TestCase):
             self.assertEqual(client.lock_for("a", 5, wait=wait).token, 7)
             keys = re.findall(rb"idempotency-key: (\w+)", b"".join(self.requests))
             self.assertEqual([keys.index(key) for key in keys], [0, 1, 2, 2, 4])
+
+    def test_a_refused_retry_does_not_hide_that_a_write_may_have_been_applied(self) -> None:
+        for refused in refusal(403, "forbidden"), refusal(413, "too_large"):
+            with self.assertRaises(quorumd.Error) as raised:
+                self.client(b"", refused, retry_for=PATIENCE).put("a", "")
+            self.assertEqual((raised.exception.applied, len(self.requests)), ("maybe", 2))
 
     def test_an_invalid_request_is_not_repeated_without_the_pid(self) -> None:
         client = self.client(refusal(400, "invalid_request"), GRANT).with_pid()
@@ -117,6 +125,67 @@ class Scripted(unittest.TestCase):
         )
         with mock.patch("quorumd._http._RECEIVE_BYTES", 1):
             self.assertEqual(next(client.mirror("")).values, {"a": b"1"})
+
+    def test_a_change_that_has_waited_through_a_pause_is_not_current(self) -> None:
+        synced = {"type": "synced", "revision": 4, "epoch": 1}
+        client = self.client(stream(synced, {"type": "changes", "revision": 5, "events": []}))
+        with client.mirror("") as mirror:
+            self.assertFalse(next(mirror).stale)
+            with mock.patch("quorumd._watch.now", return_value=quorumd.now() + 600):
+                state = next(mirror)
+        self.assertEqual((state.revision, state.stale), (4, True))
+
+    def test_a_release_by_others_is_a_loss_although_its_message_was_unread(self) -> None:
+        lease = document(
+            lease="1f", ttl_ms=600_000, valid_for_ms=500_000, bind="process", revision=1, uid=0
+        )
+        held = {"state": "held", "token": 2, "valid_for_ms": 500_000}
+        lost = {"state": "lost", "reason": "the place was released"}
+        client = self.client(lease, stream(held, held, lost), lease, document())
+        paused: list[Callable[[], Coroutine[Any, Any, None]]] = []
+
+        async def resume_and_respond(*_: object) -> None:
+            await paused.pop()()
+
+        with mock.patch("quorumd._follower.in_thread", paused.append):
+            hold = client.lock("a", ttl=600)
+        revocation = mock.patch("quorumd._own_lease.OwnLease._delete", resume_and_respond)
+        with revocation, self.assertRaisesRegex(quorumd.HoldLost, "released"), hold:
+            pass
+
+    def waiter(self, first_response_after: float, **options: Any) -> list[bytes]:
+        """Returns the requests of a waiter whose streams have one message, and then stay open."""
+        requests = queue.Queue[bytes]()
+        waiting = stream({"state": "waiting", "token": 2, "lease": "1f", "position": 1})
+
+        def answer(connection: socket.socket) -> None:
+            with connection, contextlib.suppress(OSError):
+                if b"/v1/locks/" not in (request := connection.recv(65536)):
+                    connection.sendall(document(lease="1f", ttl_ms=1, valid_for_ms=1))
+                    return
+                requests.put(request)
+                time.sleep(first_response_after if b'"bind"' in request else 0)
+                connection.sendall(waiting)
+                connection.recv(1)
+
+        with renewing(quorumd.Client(serve(self, answer))).acquire("a", **options) as waiter:
+
+            def has_asked_again() -> bool:
+                with contextlib.suppress(TimeoutError):
+                    waiter.next(0.01)
+                return requests.qsize() > 1
+
+            until(has_asked_again)
+        return [requests.get(), requests.get()]
+
+    def test_a_waiter_whose_stream_is_silent_asks_again_under_its_lease(self) -> None:
+        self.assertRegex(self.waiter(0, ttl=0.3)[1], rb'"lease": ?"1f"')
+
+    def test_a_waiter_corrects_its_wait_after_a_slow_start(self) -> None:
+        with mock.patch("quorumd._acquire._silence_max", return_value=3600):
+            first, second = self.waiter(1.1, ttl=600, wait=600)
+        waits = [json.loads(it.partition(b"\r\n\r\n")[2])["wait"] for it in (first, second)]
+        self.assertGreater(int(waits[0][:-2]), int(waits[1][:-2]) + 1000)
 
     def test_a_change_costs_a_mirror_only_the_copy_that_its_caller_owns(self) -> None:
         keys = [{"key": str(number), "value": ""} for number in range(5000)]

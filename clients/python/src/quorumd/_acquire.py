@@ -33,9 +33,16 @@ if TYPE_CHECKING:
 # A caller that waits gives up when its daemon has been away for this long, or for `retry_for`.
 _RESUME_WITHIN = 30.0
 _CONFIRM_WITHIN = 5.0
+# The age from which the `wait` of a request is corrected by another request.
+_OUTDATED_AFTER = 1.0
 # The reason that the daemon gives if another caller removed the queue entry while its lease was
 # still valid.
 _SENT_AWAY = "the place was released"
+
+
+def _silence_max(ttl: float) -> float:
+    """Returns the time after which a waiter has missed two messages."""
+    return 2 * min(ttl / 3, 3.0) + 1
 
 
 class HoldOptions(TypedDict, total=False):
@@ -168,13 +175,16 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
         # This entry outlasts its stream. Without `pid`, a killed waiter would block the queue.
         fields = {"bind": "none", "ttl": duration_text(self._ttl), "info": self._info}
         entry = self._call("self", fields) if self._daemon.sends_pid and self._is_bound else None
-        self._requested = lease
+        self._requested, sent = lease, now()
         lines = self._lines = await lease.grant(self._info, retry_for, entry)
         self._lease, self._requested = lease, None
         self._keeps_entry = lines is not None
         headers = lines.response.headers if lines else {}
         self._is_watched = headers.get("quorumd-watches-pid") == "true"
         self._renew_at = now() + lease.confirm_every if lease.outlives_process else NEVER
+        # A retry has repeated the body of the first attempt, whose `wait` is too long by now.
+        if self._wait_until != NEVER and now() > sent + _OUTDATED_AFTER:
+            self._disconnect()
         return lease
 
     def _request(self, lease: OwnLease) -> Call:
@@ -222,7 +232,15 @@ class AsyncAcquiring(AsyncOwner, AsyncStream[Waiting]):
                 await lease.confirm(now() + lease.confirm_every * 2.5)
         if not (lines := self._lines):
             lines = self._lines = await self._request(lease).start(deadline)
-        return await lines.expect(min(deadline, self._renew_at))
+        silent_at = lines.response.connection.used_at + _silence_max(self._ttl)
+        if not (self._keeps_entry and lines.has_begun):
+            silent_at = NEVER  # Closing any other stream would give up the place.
+        try:
+            return await lines.expect(min(deadline, self._renew_at, silent_at))
+        except DeadlinePassed:
+            if now() >= silent_at:
+                self._disconnect()
+            raise
 
     def _take(self, message: Json) -> Waiting | None:
         state = message.get("state")

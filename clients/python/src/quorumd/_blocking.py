@@ -253,11 +253,12 @@ class Candidate:
         """
         with self:
             while True:
+                leadership = self.lead(grace=grace, ttl=ttl)
                 try:
-                    with self.lead(grace=grace, ttl=ttl) as leadership:
+                    with leadership:
                         return work(leadership)
-                except HoldLost as lost:
-                    if not self._twin._continues_after(lost):
+                except Exception as error:
+                    if not self._twin._continues_after(error, leadership._twin):
                         return None
 
     def __enter__(self) -> Self:

@@ -17,6 +17,7 @@ from ._call import Call, Daemon, random_key
 from ._codec import Data, Duration, deadline_after, duration_text, seconds, to_bytes
 from ._errors import Connect, Error, HoldLost, LockHeld
 from ._fence import Fence
+from ._follower import RELEASED
 from ._gathers import Block
 from ._leadership import LEFT, AsyncLeadership, Term
 from ._own_lease import LEAVE_WITHIN
@@ -151,22 +152,26 @@ class AsyncCandidate:
         """
         async with self:
             while True:
+                leadership = self.lead(grace=grace, ttl=ttl)
                 try:
-                    async with self.lead(grace=grace, ttl=ttl) as leadership:
+                    async with leadership:
                         return await work(leadership)
-                except HoldLost as lost:
-                    if not self._continues_after(lost):
+                except Exception as error:
+                    if not self._continues_after(error, leadership):
                         return None
 
-    def _continues_after(self, lost: HoldLost) -> bool:
-        """Returns False after `leave`. Raises the loss of anything else that the work has held."""
-        candidacy = self._candidacy
-        if candidacy is None or lost.loss is LEFT:
+    def _continues_after(self, error: Exception, leadership: AsyncLeadership) -> bool:
+        """Returns False after `leave`. Raises `error` unless the leadership was lost before it."""
+        reported = error.loss if isinstance(error, HoldLost) else None
+        if reported is LEFT:
             return False
-        if not (candidacy.term and lost.loss is candidacy.term.state().loss):
-            raise lost
-        _log.warning("%s", lost)
-        return candidacy.is_active()
+        loss = leadership._entered.state().loss if leadership._entered else None
+        if loss is None or loss is LEFT or loss is RELEASED:
+            raise error
+        # A fenced write fails after a loss, so an error is what a correct program may end with.
+        cause = None if reported is loss else error
+        _log.warning("%s", HoldLost(leadership.name, loss), exc_info=cause)
+        return self._candidacy is not None and self._candidacy.is_active()
 
     async def _step(
         self, length: float, ttl: float | None, give_up: float, wait_max: float

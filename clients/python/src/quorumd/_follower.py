@@ -109,6 +109,8 @@ class Standing(Validity):
     def __init__(self, lease: OwnLease, valid_until: float, grace: float) -> None:
         super().__init__(valid_until, grace)
         self.lease = lease
+        self.unread_loss: Loss | None = None
+        """A release by others. It counts even if it is read after this program's own."""
 
     def is_inherited(self) -> bool:
         return self.lease.is_inherited
@@ -148,8 +150,15 @@ class Follower:
                 await self._read(min(self._confirm_at, state.valid_until - self._standing.grace))
         finally:
             self._standing.lose(EXPIRED)
+            await self._read_buffered()
             self._disconnect()
             await self._end_lease()
+
+    async def _read_buffered(self) -> None:
+        """A lease can outlast its queue entry, so its revocation would not tell of that loss."""
+        with contextlib.suppress(DeadlinePassed, Error):
+            while self._lines and self._standing.state().loss is RELEASED:
+                self._take(await self._lines.expect(0))
 
     async def _end_lease(self) -> None:
         """The daemon would renew a bound lease forever, and its keys must end with the lock."""
@@ -234,7 +243,9 @@ class Follower:
         elif state == "lost":
             # A restarted daemon can give up before the deadline that its predecessor has reported.
             self._is_place_gone = message.get("reason") == _PLACE_RELEASED
-            self._standing.lose(Loss(kind="reported", reason=message.get("reason", "")))
+            loss = Loss(kind="reported", reason=message.get("reason", ""))
+            self._standing.unread_loss = loss if self._is_place_gone else None
+            self._standing.lose(loss)
         elif state in (*HOLDING, "waiting"):
             self._is_place_gone = True
             reason = "the place was released while the daemon did not answer"

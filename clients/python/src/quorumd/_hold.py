@@ -212,7 +212,9 @@ class AsyncHold(BaseHold, AsyncOwner):
             pass  # The work is done, and the release continues in the background.
         if (loss := self.state().loss) and loss.kind != "released":
             return loss
-        return LEASE_ENDED if had_ended else None
+        if had_ended:
+            return LEASE_ENDED
+        return self._standing.unread_loss if was_held else None
 
     async def __aenter__(self) -> Self:
         if self._block:

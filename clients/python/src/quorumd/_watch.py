@@ -261,6 +261,9 @@ class Mirroring(AsyncStream[Mirror]):
         self._stale_after = stale_after
         # When to deliver the last state as stale. The node's own copy is stale from the start.
         self._stale_at = 0.0 if local else NEVER
+        self._interrupted_at = NEVER
+        # Silence counts as an interruption from then on, even while this process does not run.
+        self._silent_at = NEVER
         self._last = local
 
     async def close(self) -> None:
@@ -287,12 +290,20 @@ class Mirroring(AsyncStream[Mirror]):
 
             if isinstance(step, Interrupted):
                 self._watch._log_interruption(step.error)
-                if self._last and not self._last.stale:
-                    self._stale_at = min(self._stale_at, now() + self._stale_after)
-            elif step and (state := self._take(step)):
-                self._last = state
-                return _copy(state)
+                self._interrupted_at = min(self._interrupted_at, now())
+                self._update_stale_at()
+            # After a pause or a suspend, a message may have waited in a buffer for any time.
+            elif step and now() < self._stale_at:
+                state = self._take(step)
+                self._last, self._silent_at = state or self._last, now() + _SILENCE_MAX
+                self._update_stale_at()
+                if state:
+                    return _copy(state)
         return None
+
+    def _update_stale_at(self) -> None:
+        if self._last and not self._last.stale:
+            self._stale_at = min(self._interrupted_at, self._silent_at) + self._stale_after
 
     def _take(self, message: WatchMessage) -> Mirror | None:
         """Returns a state whose values the next change will modify. A resync leaves them alone."""
@@ -303,7 +314,7 @@ class Mirroring(AsyncStream[Mirror]):
                 self._values.update((record.key, record.value) for record in message.keys)
             case Synced():
                 was_complete, self._is_complete = self._is_complete, True
-                self._stale_at = NEVER
+                self._interrupted_at = NEVER
                 if not was_complete:
                     return Mirror(revision=message.revision, values=self._values)
             case Changes():
