@@ -63,7 +63,8 @@ impl Client {
     }
 
     /// Waits until this client has reached its daemon at least once.
-    async fn reach(&self, within: Duration) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn reach(&self, within: Duration) -> Result<(), Error> {
         let give_up = Instant::now() + within;
         loop {
             match self.connections.reach().await {

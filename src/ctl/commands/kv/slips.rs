@@ -63,7 +63,7 @@ pub(super) async fn put_unless_leased(
         return read_and_swap(client, &key, value, options).await.map(Written::Whole);
     }
 
-    let response = match try_txn(client, &request, &mut options.write).await {
+    let response = match try_txn(client, &request, &mut options.write).await? {
         Ok(response) => response,
         // The comparison needs the right to read.
         Err(error) if is_refused_with(&error, Code::Forbidden) => {
@@ -130,11 +130,17 @@ async fn try_txn(
     client: &Client,
     request: &TxnRequest,
     write: &mut WriteOptions,
-) -> Result<TxnAnswer, Error> {
-    let began = Instant::now();
+) -> Result<Result<TxnAnswer, Error>, Failure> {
+    let (began, limit) = (Instant::now(), write.retry_for);
+    let left = || limit.map(|limit| limit.saturating_sub(began.elapsed()));
+    // Unlike the client's own retries, this says that it waits for a sidecar.
+    let reach = async || Ok(client.reach(Duration::ZERO).await?);
+    retry_unavailable(limit.unwrap_or_default(), reach).await?;
+
+    write.retry_for = left();
     let result = client.txn(request, write).await;
-    write.retry_for = write.retry_for.map(|limit| limit.saturating_sub(began.elapsed()));
-    result
+    write.retry_for = left();
+    Ok(result)
 }
 
 fn is_refused_with(error: &Error, code: Code) -> bool {
@@ -188,7 +194,7 @@ pub(super) async fn delete_unless_mixed(
 
     let then = targets.into_iter().map(TxnOperation::Delete).collect();
     let request = TxnRequest { then, ..TxnRequest::default() };
-    match try_txn(client, &request, &mut write).await {
+    match try_txn(client, &request, &mut write).await? {
         Ok(response) if response.results.len() < request.then.len() => {
             Ok(Written::Bare { revision: response.revision })
         }
