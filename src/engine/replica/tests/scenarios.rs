@@ -602,3 +602,25 @@ fn entry_of_a_newer_version_stops_the_node() {
     let applied = view.read().expect("no panic").machine.applied_index();
     assert_eq!(applied, Index(0));
 }
+
+/// This is why a follower does not commit by itself: see `docs/internals/raft.md`.
+#[test]
+fn reads_and_renewals_go_on_if_one_follower_dies_during_a_write_and_the_other_stalls() {
+    let (mut cluster, leader) = Cluster::with_leader();
+    let lease = cluster.grant(leader, Span::from_secs(10), Bind::None);
+    let dying = cluster.node_other_than(leader);
+    let stalled = *cluster.replicas.keys().find(|it| ![leader, dying].contains(it)).unwrap();
+    cluster.slow.insert(stalled, Span::from_secs(4));
+
+    let write = cluster.submit(dying, put("a", "1"), TIMEOUT);
+    cluster.deliver_some(1);
+    cluster.cut.insert((dying, leader));
+    cluster.settle();
+    assert!(cluster.replicas[&dying].raft().durable() > cluster.replicas[&leader].raft().commit());
+    assert_eq!(cluster.answer(dying, write), None);
+    cluster.paused.insert(dying);
+
+    let tickets = [cluster.read(leader, TIMEOUT), cluster.keepalive(leader, lease, TIMEOUT)];
+    cluster.settle();
+    assert!(tickets.iter().all(|&ticket| matches!(cluster.answer(leader, ticket), Some(Ok(_)))));
+}
