@@ -3,7 +3,10 @@
 import contextlib
 import io
 import json
+import os
+import pickle
 import queue
+import random
 import re
 import socket
 import sys
@@ -16,6 +19,8 @@ from unittest import mock
 
 import quorumd
 from harness import PATIENCE, document, refusal, renewing, serve, some, until
+from quorumd._timer import _timers
+from quorumd._wait import in_thread
 
 
 def stream(*messages: object) -> bytes:
@@ -206,6 +211,38 @@ class Scripted(unittest.TestCase):
             _, peak = tracemalloc.get_traced_memory()
         self.assertEqual((len(kept), len(last)), (4999, 4998))
         self.assertLess(peak, 1.9 * sys.getsizeof(last))
+
+    def test_a_state_is_copied_only_when_it_is_read_and_stays_as_it_was(self) -> None:
+        chance, values, states = random.Random(1), {str(key): "" for key in range(40)}, []
+        keys = [{"key": key, "value": ""} for key in values]
+        messages: list[object] = [{"type": "snapshot", "revision": 5, "epoch": 1, "keys": keys}]
+        messages.append({"type": "synced", "revision": 5, "epoch": 1})
+        for revision in range(5, 200):
+            copy = {key: value.encode() for key, value in values.items()}
+            states.append(quorumd.messages.Mirror(revision=revision, values=copy))
+            key, kind = str(chance.randrange(50)), chance.choice(["put", "delete"])
+            values[key] = str(revision)
+            events = [{"type": kind, "key": key, "value": values[key]}]
+            messages.append({"type": "changes", "revision": revision + 1, "events": events})
+            if kind == "delete":
+                del values[key]
+
+        with self.client(stream(*messages)).mirror("") as mirror:
+            delivered = [next(mirror) for _ in states]
+        self.assertFalse(any("values" in vars(state) for state in delivered))
+        self.assertEqual(pickle.loads(pickle.dumps(delivered[3])), states[3])
+        self.assertEqual(delivered, states)
+
+    def test_waiters_share_one_thread_between_their_renewals(self) -> None:
+        waiting = stream({"state": "waiting", "token": 2, "lease": "1f", "position": 1})
+        client = renewing(self.client(*[waiting] * 30))
+        with mock.patch("quorumd._timer.in_thread", wraps=in_thread) as started:
+            waiters = [client.acquire("a", ttl=600)]
+            until(lambda: _timers[os.getpid()]._threads or None)
+            waiters += [client.acquire("a", ttl=600) for _ in range(29)]
+        self.assertLessEqual(started.call_count, 1)
+        for waiter in waiters:
+            waiter.close()
 
     def test_a_hold_lasts_as_long_as_was_confirmed_less_its_grace(self) -> None:
         lease = {"lease": "1f", "ttl_ms": 9000, "bind": "process", "revision": 1, "uid": 0}

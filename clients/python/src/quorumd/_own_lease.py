@@ -14,7 +14,8 @@ from ._call import Call, Daemon, Lines, random_key
 from ._codec import duration_text
 from ._errors import Broken, Error, LeaseNotFound, LockHeld
 from ._exec import bound_leases, left_behind
-from ._wait import NEVER, Wakeup, block, in_thread, now, sleep_until, unless_returned
+from ._timer import repeat_in_thread
+from ._wait import NEVER, block, in_thread, now, sleep_until, unless_returned
 from .messages import KeepaliveAnswer, LeaseAnswer, LeaseView
 
 if TYPE_CHECKING:
@@ -48,7 +49,6 @@ class OwnLease:
         self.outlives_process = not is_bound
         """Behind an agent, a lease can be neither: a thread renews it in place of the daemon."""
         self._needs_renewer = True
-        self._renewer: Wakeup | None = None
         self._renew_until = NEVER
         self.children: list[Child] = []
         """The commands that must end before the lease does."""
@@ -80,7 +80,7 @@ class OwnLease:
                 lines = await self._enter(entry, retry_for) if entry else None
                 self.id = self.id or await request()
                 if not self.outlives_process:
-                    in_thread(self._renew)
+                    repeat_in_thread(self.confirm_every, self._renew, lambda: self._needs_renewer)
         except BaseException as error:
             if isinstance(error, Error) and error.applied == "no":
                 self._repeat_grant = None
@@ -149,23 +149,14 @@ class OwnLease:
         return await send(None)
 
     async def _renew(self) -> None:
-        """Renews the lease until it ends, or the follower of a `Hold` takes over."""
-        while True:
-            wakeup = self._renewer = Wakeup()
-            due = now() + self.confirm_every
-            while self._needs_renewer and now() < due:
-                await wakeup.wait(due)
-            if not self._needs_renewer:
-                return
-            if now() >= self._renew_until:
-                continue
-            try:
+        """Is repeated until the lease ends, or the follower of a `Hold` takes over."""
+        try:
+            if now() < self._renew_until:
                 await self.confirm(NEVER)
-            except LeaseNotFound:
-                self.has_lapsed = True
-                return
-            except Error as error:
-                _log.debug("lease %s was not renewed: %s", self.id, error)
+        except LeaseNotFound:
+            self.has_lapsed, self._needs_renewer = True, False
+        except Error as error:
+            _log.debug("lease %s was not renewed: %s", self.id, error)
 
     def renew_for_one_ttl(self) -> None:
         """Pauses the thread's renewals after one TTL, unless this is called again.
@@ -176,10 +167,7 @@ class OwnLease:
         self._renew_until = now() + self.ttl
 
     def stop_renewer(self) -> None:
-        """Ends the thread at once, so that a loop over short locks does not pile threads up."""
         self._needs_renewer = False
-        if self._renewer and not self.is_inherited:
-            self._renewer.wake()
 
     def end_with(self, owner: object) -> None:
         """Abandons the lease when `owner` is garbage, unless `keep` was called before."""

@@ -75,12 +75,13 @@ def _run(context: contextvars.Context, coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a coroutine has waited without this module")
 
 
-def _nap(deadline: float) -> float:
+def nap_before(deadline: float) -> float:
+    """Returns how long to wait before reading the clock again."""
     return max(0.0, min(deadline - now(), _NAP_MAX))
 
 
 async def _nap_in_loop(event: asyncio.Event, deadline: float) -> None:
-    timer = asyncio.get_running_loop().call_later(_nap(deadline), event.set)
+    timer = asyncio.get_running_loop().call_later(nap_before(deadline), event.set)
     try:
         await event.wait()
     finally:
@@ -88,7 +89,7 @@ async def _nap_in_loop(event: asyncio.Event, deadline: float) -> None:
 
 
 async def sleep_until(deadline: float) -> None:
-    while nap := _nap(deadline):
+    while nap := nap_before(deadline):
         match _waiter.get():
             case "task":
                 await asyncio.sleep(nap)
@@ -102,12 +103,12 @@ async def ready(sock: _socket.socket, direction: int, deadline: float) -> None:
     """Waits for POLLIN or POLLOUT, until the deadline at most. May return early."""
     reads, waiter = direction == POLLIN, _waiter.get()
     if waiter == "greenlet" and not hasattr(select, "poll"):  # eventlet removes it.
-        select.select([sock] if reads else [], [] if reads else [sock], [], _nap(deadline))
+        select.select([sock] if reads else [], [] if reads else [sock], [], nap_before(deadline))
         return
     if waiter != "task":
         poll = select.poll() if waiter == "greenlet" else native_select.poll()
         poll.register(sock, direction)
-        poll.poll(_nap(deadline) * 1000)
+        poll.poll(nap_before(deadline) * 1000)
         return
     loop, event, descriptor = asyncio.get_running_loop(), asyncio.Event(), sock.fileno()
     (loop.add_reader if reads else loop.add_writer)(descriptor, event.set)
@@ -147,6 +148,6 @@ class Wakeup:
                 await _nap_in_loop(self._event, deadline)
             case "thread":
                 with contextlib.suppress(_queue.Empty):
-                    self._queue.get(timeout=_nap(deadline))
+                    self._queue.get(timeout=nap_before(deadline))
             case "greenlet":
-                time.sleep(min(_nap(deadline), _GREEN_NAP_MAX))
+                time.sleep(min(nap_before(deadline), _GREEN_NAP_MAX))

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import abc
 import logging
-from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
 from ._call import Call, Daemon, Lines, pauses
 from ._codec import Data, Duration, Json, deadline_after, decode
 from ._errors import Compacted, Error, Problem, TimedOut
 from ._stream import AsyncStream
+from ._versions import Versions
 from ._wait import NEVER, DeadlinePassed, now, sleep_until
 from .messages import (
     Changes,
@@ -256,15 +256,17 @@ class Mirroring(AsyncStream[Mirror]):
         self, watch: KeyWatch, stale_after: float = NEVER, local: Mirror | None = None
     ) -> None:
         self._watch = watch
-        self._values: dict[str, bytes] = {}
-        self._is_complete = False
+        self._values = Versions(local.values if local else {})
+        self._revision = local.revision if local else 0
+        # The received part of a snapshot, which replaces the values once it is complete.
+        self._snapshot: dict[str, bytes] | None = {}
+        self._is_current = False
         self._stale_after = stale_after
         # When to deliver the last state as stale. The node's own copy is stale from the start.
         self._stale_at = 0.0 if local else NEVER
         self._interrupted_at = NEVER
         # Silence counts as an interruption from then on, even while this process does not run.
         self._silent_at = NEVER
-        self._last = local
 
     async def close(self) -> None:
         self.interrupt()
@@ -276,11 +278,11 @@ class Mirroring(AsyncStream[Mirror]):
 
     async def _next(self, deadline: float) -> Mirror | None:
         while not self._watch._is_closed:
-            if self._last and now() >= self._stale_at:
+            if now() >= self._stale_at:
                 # A resumed watch would not say when it has caught up.
                 self._watch._start_over()
-                self._stale_at, self._last = NEVER, replace(self._last, stale=True)
-                return _copy(self._last)
+                self._stale_at, self._is_current = NEVER, False
+                return self._state()
             try:
                 step = await self._watch._step(min(deadline, self._stale_at))
             except DeadlinePassed:
@@ -288,46 +290,38 @@ class Mirroring(AsyncStream[Mirror]):
                     raise
                 continue
 
+            is_new = False
             if isinstance(step, Interrupted):
                 self._watch._log_interruption(step.error)
                 self._interrupted_at = min(self._interrupted_at, now())
-                self._update_stale_at()
             # After a pause or a suspend, a message may have waited in a buffer for any time.
             elif step and now() < self._stale_at:
-                state = self._take(step)
-                self._last, self._silent_at = state or self._last, now() + _SILENCE_MAX
-                self._update_stale_at()
-                if state:
-                    return _copy(state)
+                is_new, self._silent_at = self._take(step), now() + _SILENCE_MAX
+            if self._is_current:
+                self._stale_at = min(self._interrupted_at, self._silent_at) + self._stale_after
+            if is_new:
+                return self._state()
         return None
 
-    def _update_stale_at(self) -> None:
-        if self._last and not self._last.stale:
-            self._stale_at = min(self._interrupted_at, self._silent_at) + self._stale_after
+    def _state(self) -> Mirror:
+        return Mirror._lazy(self._revision, self._values.copier(), stale=not self._is_current)
 
-    def _take(self, message: WatchMessage) -> Mirror | None:
-        """Returns a state whose values the next change will modify. A resync leaves them alone."""
+    def _take(self, message: WatchMessage) -> bool:
+        """Returns True if the message completes a new state."""
         match message:
             case Resync():
-                self._values, self._is_complete = {}, False
-            case Snapshot():
-                self._values.update((record.key, record.value) for record in message.keys)
+                self._snapshot = {}
+            case Snapshot() if self._snapshot is not None:
+                self._snapshot.update((record.key, record.value) for record in message.keys)
             case Synced():
-                was_complete, self._is_complete = self._is_complete, True
                 self._interrupted_at = NEVER
-                if not was_complete:
-                    return Mirror(revision=message.revision, values=self._values)
+                if self._snapshot is not None:
+                    self._values, self._snapshot = Versions(self._snapshot), None
+                    self._revision, self._is_current = message.revision, True
+                    return True
             case Changes():
                 for event in message.events:
-                    if event.kind == "put":
-                        self._values[event.key] = event.value
-                    else:
-                        self._values.pop(event.key, None)
-                return Mirror(revision=message.revision, values=self._values)
-        return None
-
-
-def _copy(state: Mirror) -> Mirror:
-    """Returns a state that the caller may keep and change."""
-    # Unlike `dict()`, this copies the table as a whole even after a deletion.
-    return replace(state, values=state.values.copy())
+                    self._values.set(event.key, event.value if event.kind == "put" else None)
+                self._revision = message.revision
+                return True
+        return False

@@ -1,7 +1,8 @@
 """Keys, transactions and watches."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from .._errors import Error
 
@@ -196,3 +197,21 @@ class Mirror:
     values: dict[str, bytes]
     stale: bool = False
     """True if changes may be missing. See `stale_after` and `consistency` of `mirror`."""
+
+    @classmethod
+    def _lazy(cls, revision: int, copy: Callable[[], dict[str, bytes]], stale: bool) -> "Mirror":
+        """Returns a state whose `values` are copied when they are first read."""
+        state = cls.__new__(cls)
+        vars(state).update(revision=revision, stale=stale, _copy=copy)
+        return state
+
+    def __getstate__(self) -> dict[str, object]:
+        return {"revision": self.revision, "values": self.values, "stale": self.stale}
+
+    if not TYPE_CHECKING:  # Type checkers would accept any attribute.
+
+        def __getattr__(self, name: str) -> object:
+            if name == "values" and (copy := vars(self).get("_copy")):
+                vars(self).setdefault("values", copy())
+                vars(self).pop("_copy", None)
+            return object.__getattribute__(self, name)
