@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 /// Pauses before a retry: if the daemon is unavailable, and if it has refused the request.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
-const REFUSED_PAUSE: Duration = Duration::from_secs(10);
+pub(super) const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 
 /// A watch that starts again after any failure.
 pub(super) struct KeyWatch<'a> {
@@ -65,7 +65,7 @@ impl<'a> KeyWatch<'a> {
     }
 }
 
-fn is_refusal(error: &Error) -> bool {
+pub(super) fn is_refusal(error: &Error) -> bool {
     error.code() == Some(Code::Forbidden)
 }
 

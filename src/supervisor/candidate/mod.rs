@@ -13,10 +13,13 @@ pub mod requirement;
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
+use std::ops::ControlFlow;
 use std::task::Poll;
 
 use bytes::Bytes;
-use quorumd_client::{Acquiring, Client, Error, HexId, ReadOptions, ServiceId, ServiceKind, Turn};
+use quorumd_client::{
+    Acquiring, Client, Error, HexId, Place, ReadOptions, ServiceId, ServiceKind, Turn,
+};
 use tokio::sync::mpsc;
 
 use self::queue::Queue;
@@ -24,7 +27,8 @@ use self::queue_watch::Interest;
 use self::request::HoldRequest;
 use self::requirement::{Requirement, move_key, read_order};
 use super::policy::{
-    Contest, Observation, Obstacle, ObstacleKind, Preference, Survey, better_behind, preempting,
+    Contest, Observation, Obstacle, ObstacleKind, Preference, QueueEntries, Survey, better_behind,
+    preempting, with_followed,
 };
 use super::reporter::Reporter;
 
@@ -118,12 +122,32 @@ impl Candidate {
             return pending().await;
         }
         let changes = self.requirements.iter().map(|requirement| requirement.changed(client, None));
-        let outranked = self
-            .queue
-            .until(client, Interest::Arrivals, |places| better_behind(places, lease).map(|_| ()));
         tokio::select! {
             _ = first_of(changes) => {}
-            () = outranked => {}
+            () = self.outranked(client, lease) => {}
+        }
+    }
+
+    /// Waits until a better candidate is behind `lease`.
+    ///
+    /// If all candidates watched for arrivals, a queue would cost the square of its length. So most
+    /// follow one entry behind them, which is no better, and so leaves for any arrival that
+    /// outranks both. If it does not, the candidate still yields at its turn, after its `survey`.
+    async fn outranked(&self, client: &Client, lease: HexId) {
+        let look = |places: &QueueEntries| match better_behind(places, lease) {
+            Some(_) => Some(ControlFlow::Break(())),
+            None => {
+                with_followed(places, lease).map(|it| ControlFlow::Continue(it.map(Place::clone)))
+            }
+        };
+        while let ControlFlow::Continue([own, followed]) =
+            self.queue.until(client, Interest::Arrivals, look).await
+        {
+            tokio::select! {
+                () = self.queue.until_gone(client, &followed) => {}
+                // After an outage or a rise, the same lease can have an entry at the end.
+                () = self.queue.until_gone(client, &own) => {}
+            }
         }
     }
 

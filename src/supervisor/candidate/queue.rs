@@ -8,7 +8,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use quorumd_base::AgentName;
 use quorumd_client::{Client, Error, Mode, Place, Target};
 use quorumd_support::terminal::escaped;
+use tokio::time::sleep;
 
+use super::key_watch::{REFUSED_PAUSE, is_refusal, watch_until};
 use super::queue_watch::{Interest, QueueWatch};
 use crate::policy::QueueEntries;
 
@@ -60,8 +62,30 @@ impl Queue {
 
     /// Returns the keys of the queue entries.
     pub(crate) fn keys(&self) -> Target {
+        Target::Prefix(self.prefix().into())
+    }
+
+    fn prefix(&self) -> String {
         let kind = if let Self::Election(_) = self { "_elections" } else { "_locks" };
-        Target::Prefix(format!("{kind}/{}/", percent_encode(self.name(), ESCAPED)).into())
+        format!("{kind}/{}/", percent_encode(self.name(), ESCAPED))
+    }
+
+    /// Waits until a queue entry has left, or has a new token. If this caller may not read the
+    /// entry's key, this only pauses.
+    pub(super) async fn until_gone(&self, client: &Client, entry: &Place) {
+        let suffix = if entry.mode == Some(Mode::Shared) { ".shared" } else { "" };
+        let key = Bytes::from(format!("{}{}{suffix}", self.prefix(), entry.lease));
+        let is_gone = async || match client.get(&key).await {
+            Ok(record) => {
+                Ok(record.is_none_or(|it| it.create_revision != entry.token).then_some(()))
+            }
+            Err(error) if is_refusal(&error) => {
+                sleep(REFUSED_PAUSE).await;
+                Ok(Some(()))
+            }
+            Err(error) => Err(error),
+        };
+        watch_until(client, Target::Key(key.clone()), is_gone).await;
     }
 
     /// Waits until `find` finds something among the queue entries, which only a change of

@@ -75,8 +75,20 @@ fn priority(place: &Place) -> u16 {
 
 /// Returns a better candidate that waits behind the queue entry of `lease`.
 pub fn better_behind(places: &QueueEntries, lease: HexId) -> Option<&Place> {
-    let own = places.holders.iter().chain(&places.waiters).find(|place| place.lease == lease)?;
+    let own = own_entry(places, lease)?;
     places.waiters.iter().find(|place| place.token > own.token && priority(place) > priority(own))
+}
+
+/// Returns the queue entry of `lease`, and the one behind it that it follows: the first with a
+/// greater lease id. Those ids are as good as random. So in a queue of n, about log n entries
+/// follow none, and each chain of followers is about that long.
+pub fn with_followed(places: &QueueEntries, lease: HexId) -> Option<[&Place; 2]> {
+    let own = own_entry(places, lease)?;
+    Some([own, places.waiters.iter().find(|it| it.token > own.token && it.lease.0 > lease.0)?])
+}
+
+fn own_entry(places: &QueueEntries, lease: HexId) -> Option<&Place> {
+    places.holders.iter().chain(&places.waiters).find(|place| place.lease == lease)
 }
 
 /// Returns the candidate for which the work under `lease` stops. Of several holders only the worst

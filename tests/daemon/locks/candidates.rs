@@ -82,6 +82,48 @@ fn the_best_candidate_is_next_and_takes_over_only_if_it_preempts() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn an_arrival_wakes_few_candidates_and_a_better_one_still_overtakes_all() {
+    for service in ["elect", "lock"].map(Service::new) {
+        let mut queue = String::new();
+        let mut candidates = Vec::new();
+        for letter in "ABCDEFGHIJKLMNOP".split_inclusive(char::is_uppercase) {
+            candidates.push(service.candidate(letter, "--priority 1"));
+            queue += letter;
+            service.until(&queue, "A");
+        }
+        // If each candidate were told of all later ones, these would be 120.
+        let deliveries = service.cluster.nodes[0].metric("quorumd_watch_delay_seconds_count");
+        assert!(deliveries <= 100, "{deliveries} deliveries");
+
+        candidates.push(service.candidate("Z", "--priority 9 --preempt"));
+        wait_until("the better candidate runs", || (service.log() == "A.Z").then_some(()));
+    }
+}
+
+#[test]
+fn a_better_candidate_overtakes_standbys_that_have_entered_again_after_a_restart() {
+    let mut service = Service::new("elect");
+    let _first = service.candidate("A", "");
+    service.until("A", "A");
+    let late = service.candidate("B", "");
+    service.until("AB", "A");
+    let _early = service.candidate("C", "");
+    service.until("ABC", "A");
+
+    signal(late.0.id(), Signal::STOP);
+    service.cluster.nodes[0].stop();
+    service.cluster.run(0);
+    service.cluster.nodes[0].until_ready();
+    service.until("AC", "A");
+    signal(late.0.id(), Signal::CONT);
+    service.until("ACB", "A");
+
+    let _best = service.candidate("Z", "--priority 9 --preempt");
+    wait_until("the better candidate runs", || (service.log() == "A.Z").then_some(()));
+}
+
+#[test]
 fn a_paused_service_runs_nowhere_until_it_is_resumed() {
     let mut service = Service::new("elect");
     let _first = service.candidate("A", "");
