@@ -18,18 +18,20 @@ use crate::zones::delays::{Delays, Timing, count};
 const PASSES: [Delays; 3] = [Delays::millis(0, 0), Delays::millis(40, 0), Delays::millis(0, 30)];
 /// Time after which earlier requests occupy no disk or link. etcd commits within 100 ms.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
-/// Time for a waiter to join the queue.
-const QUEUE_TIME: Duration = Duration::from_millis(600);
+/// Times for which a waiter waits, including the time to join the queue.
+const SHORT_HOLD: Duration = Duration::from_millis(300);
+const LONG_HOLD: Duration = Duration::from_millis(600);
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 const TERMS: Terms = Terms { step: Duration::from_secs(5), ttl: None };
 
 const PLACES: [&str; 4] = ["leader", "follower", "agent of the leader", "agent of a follower"];
-const OPERATIONS: [(Operation, &str); 7] = [
+const OPERATIONS: [(Operation, &str); 8] = [
     (Operation::Put, "put"),
     (Operation::Get, "get"),
     (Operation::Watch, "write until a watcher has it"),
     (Operation::Lock, "lock and release"),
-    (Operation::HandOver, "hand-over to a waiter"),
+    (Operation::HandOver(SHORT_HOLD), "hand-over after a short hold"),
+    (Operation::HandOver(LONG_HOLD), "hand-over after a long hold"),
     (Operation::Campaign, "become the leader"),
     (Operation::Renew, "stay the leader"),
 ];
@@ -40,7 +42,7 @@ enum Operation {
     Get,
     Watch,
     Lock,
-    HandOver,
+    HandOver(Duration),
     Campaign,
     Renew,
 }
@@ -106,7 +108,7 @@ impl Operation {
         let name = format!("bench-{lease}");
         match self {
             Self::Get | Self::Watch => other.put(&name, &VALUE).await?,
-            Self::HandOver => return hand_over(own, other, &name, &lease).await,
+            Self::HandOver(hold) => return hand_over(own, other, &name, &lease, hold).await,
             Self::Renew => own.lead(&name, TERMS, &lease).await?,
             Self::Put | Self::Lock | Self::Campaign => {}
         }
@@ -123,7 +125,7 @@ impl Operation {
             Self::Lock => own.lock_and_release(&name, &lease).await?,
             Self::Campaign => own.lead(&name, TERMS, &lease).await?,
             Self::Renew => own.keep_leading(&name, TERMS, &lease).await?,
-            Self::HandOver => unreachable!("it has returned above"),
+            Self::HandOver(_) => unreachable!("it has returned above"),
         }
         Ok(began.elapsed())
     }
@@ -134,10 +136,11 @@ async fn hand_over<S: Session>(
     mut waiter: S,
     name: &str,
     lease: &str,
+    hold: Duration,
 ) -> Result<Duration> {
     let (held, other) = tokio::try_join!(holder.lock(name, lease), waiter.grant(LEASE_TTL))?;
     let mut waiting = Box::pin(waiter.lock(name, &other));
-    if let Ok(result) = timeout(QUEUE_TIME, &mut waiting).await {
+    if let Ok(result) = timeout(hold, &mut waiting).await {
         bail!("the waiter has not waited for the holder: {result:?}");
     }
     until(waiting, holder.unlock(name, &held)).await

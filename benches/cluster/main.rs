@@ -131,8 +131,8 @@ struct Arguments {
     #[arg(long, value_name = "N", default_value_t = 10)]
     #[arg(value_parser = value_parser!(u32).range(1..))]
     attempts: u32,
-    /// Duration of the load that warms ZooKeeper up in each run
-    #[arg(long, value_name = "SECONDS", default_value_t = 40)]
+    /// Duration of each round of ZooKeeper's warm-up, which goes on until its rate stops rising
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     warm_up: u64,
     /// Number of keys in the footprint rows
     #[arg(long, value_name = "N", default_value_t = 100_000)]

@@ -64,7 +64,11 @@ pub fn comparison() -> Vec<Row> {
         row("get, 64 clients: rate", Load(Get, 64, Voters), Rate).drawn(),
         row("lock and release, 1 client: p50", Load(Lock, 1, Follower), P50).drawn(),
         row("lock and release, 32 clients: rate", Load(Lock, 32, Voters), Rate).drawn(),
-        row("hand-over of one lock, 32 waiters: p50", OneLock(32, Voters), WriteP50),
+        row(
+            "hand-over of one lock, 32 waiters: p50",
+            OneLock(32, Duration::ZERO, Voters),
+            WriteP50,
+        ),
         row("write until 1 watcher has it: p50", Watch(1, Follower), WriteP50),
         row("write until 1,000 watchers have it: p50", Watch(1_000, Voters), P50).drawn(),
         row("write until 1,000 long polls have 100 keys: p50", Poll(1_000), P50),
@@ -90,8 +94,8 @@ pub fn zones() -> Vec<Row> {
         row("lock and release, 1 client: p50", Load(Lock, 1, Follower), P50).drawn(),
         row("lock and release, 1 client at an agent: p50", Load(Lock, 1, Agent), P50),
         row("lock and release, 32 clients: rate", Load(Lock, 32, Voters), Rate).drawn(),
-        row("one lock, 32 contenders: rate", OneLock(32, Voters), Rate).drawn(),
-        row("one lock, 32 contenders at agents: rate", OneLock(32, Agents), Rate),
+        row("one lock, 32 contenders: rate", OneLock(32, Duration::ZERO, Voters), Rate).drawn(),
+        row("one lock, 32 contenders at agents: rate", OneLock(32, Duration::ZERO, Agents), Rate),
         row("write until 1 watcher has it: p50", Watch(1, Follower), WriteP50),
         row("write until 1,000 watchers have it: p50", Watch(1_000, Voters), P50).drawn(),
         row("death of a holder, for=5s: p50", HolderKilled(Grant::Lock(5)), P50),
@@ -101,7 +105,7 @@ pub fn zones() -> Vec<Row> {
 
 /// Returns variants of the default rows, which are measured only if `--only` selects them.
 pub fn variants() -> Vec<Row> {
-    vec![
+    let mut rows = vec![
         row("put, 64 clients at the leader: rate", Load(Put, 64, Leader), Rate),
         row("put, 64 clients at a follower: rate", Load(Put, 64, Follower), Rate),
         row("put, 256 clients at the leader: rate", Load(Put, 256, Leader), Rate),
@@ -122,7 +126,14 @@ pub fn variants() -> Vec<Row> {
         Row::new("a million lock names, last tenth: rate", Figure::NamesRate(9)),
         Row::new("a million lock names, after half of them: memory", Figure::NamesMemory(4)),
         Row::new("a million lock names, after all: memory", Figure::NamesMemory(9)),
-    ]
+    ];
+    // Behind holds of 600 ms, the last of 300 contenders would wait for three minutes.
+    let contended = [(2, 0), (2, 20), (2, 600), (8, 0), (8, 20), (8, 600), (300, 0), (300, 20)];
+    rows.extend(contended.map(|(contenders, hold)| {
+        let name = format!("hand-over among {contenders}, holds of {hold} ms: p50");
+        row(&name, OneLock(contenders, Duration::from_millis(hold), Voters), P50)
+    }));
+    rows
 }
 
 /// Returns the rows about memory and disk space, which are measured only if `--only` selects them.

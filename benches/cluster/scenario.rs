@@ -31,6 +31,8 @@ const POLL_PAUSE: Duration = Duration::from_millis(100);
 const KEYS: usize = 10_000;
 /// Time before each measurement, in which connections, caches and batches become steady.
 const WARM_UP: Duration = Duration::from_millis(500);
+/// A warm-up ends with a round whose rate of writes is at most this many times the best before.
+const WARM_RATIO_MAX: f64 = 1.03;
 /// Pause between two looks at a cluster that starts.
 const READY_PAUSE: Duration = Duration::from_millis(20);
 /// Longest time of one such look.
@@ -66,8 +68,8 @@ pub enum Scenario {
     Idle,
     /// This number of clients repeat an operation, each with its own connection.
     Load(Work, usize, Place),
-    /// This number of clients wait for one lock. Each releases it as soon as it holds it.
-    OneLock(usize, Place),
+    /// This number of clients wait for one lock. Each holds it for this long.
+    OneLock(usize, Duration, Place),
     /// This number of clients watch one key, and another client writes it.
     Watch(usize, Place),
     /// This number of clients read a prefix after each change that another client makes there.
@@ -165,18 +167,25 @@ async fn write_to_all<C: Cluster>(cluster: &C, nodes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Runs puts, gets, locks and watches for `time` in all, and discards the results.
+/// Runs locks, watches, gets and puts in rounds of `time`, until the rate of the puts has stopped
+/// rising. A JIT compiler needs longer on a slow machine, so no fixed time would be fair.
 pub async fn warm_up<C: Cluster>(cluster: &C, directory: &Path, time: Duration) -> Result<()> {
-    let tenths = [
-        (Scenario::Load(Work::Lock, 32, Place::Voters), 2),
-        (Scenario::Watch(32, Place::Voters), 1),
-        (Scenario::Load(Work::Get, 64, Place::Voters), 2),
-        (Scenario::Load(Work::Put, 64, Place::Voters), 5),
-    ];
-    for (scenario, tenths) in tenths {
-        scenario.run(cluster, directory, Window { time: time * tenths / 10, attempts: 1 }).await?;
+    let run = async |scenario: Scenario, tenths: u32| {
+        scenario.run(cluster, directory, Window { time: time * tenths / 10, attempts: 1 }).await
+    };
+    let mut best = 0.0;
+    loop {
+        run(Scenario::Load(Work::Lock, 32, Place::Voters), 2).await?;
+        run(Scenario::Watch(32, Place::Voters), 1).await?;
+        run(Scenario::Load(Work::Get, 64, Place::Voters), 2).await?;
+        let puts = run(Scenario::Load(Work::Put, 64, Place::Voters), 5).await?.value;
+        let rate = puts.times.len() as f64 / puts.seconds;
+        eprintln!("    {rate:.0} puts per second");
+        if rate <= best * WARM_RATIO_MAX {
+            return Ok(());
+        }
+        best = rate;
     }
-    Ok(())
 }
 
 /// Returns the resident memory of a node, on average, in megabytes.
@@ -244,13 +253,14 @@ impl Scenario {
                     clients.spawn_local(repeat(session, work, keys, times.clone()));
                 }
             }
-            Self::OneLock(waiters, place) => {
+            Self::OneLock(waiters, hold, place) => {
                 // The last holder of an earlier scenario never releases its lock.
-                let name = format!("bench-one-{waiters}-{place:?}");
+                let name = format!("bench-one-{waiters}-{}-{place:?}", hold.as_millis());
                 let released = Rc::new(Cell::new(Instant::now()));
                 for waiter in 0..waiters {
                     let session = cluster.session(place.node(leader, waiter)).await?;
-                    let turns = pass_on(session, name.clone(), released.clone(), times.clone());
+                    let turns =
+                        pass_on(session, name.clone(), hold, released.clone(), times.clone());
                     clients.spawn_local(turns);
                 }
             }
@@ -424,6 +434,7 @@ async fn repeat<S: Session>(
 async fn pass_on<S: Session>(
     mut session: S,
     name: String,
+    hold: Duration,
     released: Rc<Cell<Instant>>,
     times: Times,
 ) -> Result<()> {
@@ -431,6 +442,9 @@ async fn pass_on<S: Session>(
     loop {
         let held = session.lock(&name, &lease).await?;
         times.borrow_mut().push(released.get().elapsed());
+        if !hold.is_zero() {
+            sleep(hold).await;
+        }
         released.set(Instant::now());
         session.unlock(&name, &held).await?;
     }

@@ -38,7 +38,7 @@ pub struct Turn<'a> {
     pub program: &'a Path,
     pub sites: &'a Sites,
     pub window: Window,
-    /// Duration of ZooKeeper's warm-up. The other systems have no JIT compiler, and need none.
+    /// Duration of each round of ZooKeeper's warm-up. The other systems have no JIT compiler.
     pub warm_up: Duration,
 }
 
@@ -82,7 +82,7 @@ impl System {
     fn has(self, figure: Figure) -> bool {
         match figure {
             Figure::Native(
-                Scenario::Load(Work::Lock, _, place) | Scenario::OneLock(_, place),
+                Scenario::Load(Work::Lock, _, place) | Scenario::OneLock(_, _, place),
                 _,
             ) => {
                 // The unix socket of Redis crosses no network.

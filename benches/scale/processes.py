@@ -5,11 +5,13 @@ import os
 import signal
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from concurrent.futures import Future
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from connection import Failure
 from over_http import (
@@ -63,13 +65,13 @@ class Processes:
         process.terminate()
         process.wait()
 
-    def run(self, *command: object, text: str = "") -> str:
+    def run(self, *command: object, text: str = "", statuses: Container[int] = (0,)) -> str:
         """Returns the output of a command that must succeed."""
         # The peak that wait4(2) reports would include the memory of this program, before `exec`.
         with tempfile.NamedTemporaryFile("r", dir=self._directory) as peak:
             process = self._spawn(("time", "--format=%M", f"--output={peak.name}", *command))
             output, _ = process.communicate(text, LONG_SECONDS)
-            if process.returncode != 0:
+            if process.returncode not in statuses:
                 raise self.failure(" ".join(map(str, command)))
             self.peaks_mb.append(int(peak.read()) * 1_024 / 1e6)
         return output
@@ -128,8 +130,8 @@ class Quorumctl:
         self._watches: list[Iterator[Any]] = []
         self._waiters: list[Future[int]] = []
 
-    def run(self, *arguments: object, text: str = "") -> str:
-        return self._processes.run(*self._program, *arguments, text=text)
+    def run(self, *arguments: object, text: str = "", statuses: Container[int] = (0,)) -> str:
+        return self._processes.run(*self._program, *arguments, text=text, statuses=statuses)
 
     def start(self, *arguments: object) -> Process:
         return self._processes.start(*self._program, *arguments)
@@ -202,6 +204,19 @@ class Quorumctl:
 
     def services(self) -> list[str]:
         return [view["name"] for view in self._json("services")["services"]]
+
+    def overview(self) -> str:
+        """Returns the first state of the cluster that the page of `ui` gets."""
+        process = self.start("ui")
+        assert process.stdout
+        link = urlsplit(process.stdout.readline().strip())
+
+        def get(path: str, bearer: str) -> str:
+            with closing(HTTPConnection(link.netloc)) as page:
+                page.request("GET", path, headers={"authorization": f"Bearer {bearer}"})
+                return page.getresponse().readline().decode()
+
+        return get("/overviews", get("/key", link.fragment))
 
     def backup(self, path: str) -> None:
         self.run("backup", "save", path)

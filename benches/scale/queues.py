@@ -1,5 +1,7 @@
 """The loads that use leases, locks, elections and barriers."""
 
+import json
+
 from trial import Trial, expect
 
 
@@ -147,10 +149,35 @@ def jobs(trial: Trial) -> None:
             expect(name, trial.client.run("once", name, *schedule, "--", "echo", "ran"), "ran\n")
 
 
-def services(trial: Trial) -> None:
+def _led_services(trial: Trial) -> list[str]:
     names = _names(trial)
     trial.cleanup.callback(trial.admin.leave_all)
     for name in names:
         trial.admin.step(name, "leader")
+    return names
+
+
+def doctor(trial: Trial) -> None:
+    _led_services(trial)
+    with trial.measured():
+        # A cluster of this benchmark has warnings, which give status 4.
+        report = trial.client.run("--output", "json", "doctor", statuses=(0, 4))
+    expect("the kind of the report", type(json.loads(report)), dict)
+
+
+def top(trial: Trial) -> None:
+    _led_services(trial)
+    with trial.measured():
+        expect("whether services are shown", trial.prefix in trial.client.run("top"), True)
+
+
+def ui(trial: Trial) -> None:
+    _led_services(trial)
+    with trial.measured():
+        expect("whether services are shown", trial.prefix in trial.client.overview(), True)
+
+
+def services(trial: Trial) -> None:
+    names = _led_services(trial)
     with trial.measured():
         expect("the services", _own(trial, trial.client.services()), set(names))
