@@ -115,6 +115,8 @@ features! {
     LargeTxns = 10,
     /// A backup has the revisions of its history, and the pauses and drains.
     BackupHistories = 10,
+    /// The lease of a waiter for a short timed lock keeps its claim, which its turn applies.
+    EarlyClaims = 10,
 }
 
 impl Feature {

@@ -227,6 +227,11 @@ pub const WAITING_CANDIDATE_TTL: Span = Span::from_secs(10);
 pub const TIMED_WAITER_TTL_MIN: Span = Span::from_secs(6);
 /// Maximum time to live of such a request, whose host may be dead. Must be equal on all replicas.
 pub const TIMED_WAITER_TTL_MAX: Span = Span::from_secs(10);
+/// Maximum time to live of a claim that is kept for a waiter's turn. It covers `for=5s`, and lets a
+/// dead host block no longer than it could as a waiter. Must be equal on all replicas.
+pub const EARLY_CLAIM_TTL_MAX: Span = Span::from_secs(7);
+/// Maximum age of such a claim at the turn, on the clock of the log. Must be equal on all replicas.
+pub const EARLY_CLAIM_AGE_MAX: Span = Span::from_millis(400);
 /// Maximum `wait` for a timed lock. Its idempotency key must outlast the wait.
 pub const TIMED_WAIT_MAX: Span = Span::from_secs(5 * 60);
 /// Maximum length in bytes of the `id` of a candidate.

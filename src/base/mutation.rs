@@ -123,6 +123,10 @@ mutations! {
     DuplicateApplied,
     /// A renewal of the host lease also extends a lease whose grant is applied afterwards.
     EarlierHostRenewalCounts,
+    /// A daemon counts an early claim from the waiter's turn, and not from when it sent the claim.
+    EarlyClaimCountsFromTurn,
+    /// The turn of a waiter whose request has failed leaves a claimed lock behind.
+    EarlyClaimIsLeftBehind,
     /// A new leader counts all leases from the last heartbeat of its predecessor.
     ElectionForgetsAges,
     /// A node that has slowly written a term leaves no time for the writes of other voters.

@@ -254,8 +254,15 @@ impl Cluster {
             Content::Request(call, request) => {
                 let action = self.decide_for_agent(agent, member, call, request);
                 // No wait here is as long as the lease of a waiter.
-                is_waiting = matches!(action, TimedAction::Wait(..) | TimedAction::Renew(_));
+                is_waiting = matches!(
+                    action,
+                    TimedAction::ClaimEarly(_) | TimedAction::Wait(..) | TimedAction::Renew(_)
+                );
                 match action {
+                    TimedAction::ClaimEarly(claim) => {
+                        self.submit_timed(member, Submitted::EarlyClaim(Some(HOST)), claim, None);
+                        None
+                    }
                     TimedAction::Submit(operation, key) => Some((operation, key)),
                     _ => None,
                 }

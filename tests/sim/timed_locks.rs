@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{LeaseId, Priority, Span, Token};
+use quorumd_base::{LeaseId, NodeId, Priority, Span, Token};
 use quorumd_engine::replica::{
     Event, RequestError, Submitter, Ticket, TimedAction, TimedRequest, Worker,
 };
@@ -35,6 +35,8 @@ pub struct TimedCallers {
 
 #[derive(Clone, Copy, Debug)]
 pub enum Submitted {
+    /// Nobody waits for the outcome. It has the host of the waiter's agent.
+    EarlyClaim(Option<NodeId>),
     /// This message of `agent_locks.rs` waits for the outcome.
     ForAgent(u64),
     Removal,
@@ -239,6 +241,11 @@ impl Cluster {
                 let deadline = self.deadline(host);
                 self.handle(host, Event::Keepalive { ticket, lease, deadline });
             }
+            TimedAction::ClaimEarly(claim) => {
+                self.candidates.count("timed locks claimed again while waiting");
+                self.plan(0, SimEvent::TimedCaller(caller));
+                self.submit_timed(host, Submitted::EarlyClaim(None), claim, None);
+            }
             TimedAction::Wait(..) => self.plan(LOOK_EVERY, SimEvent::TimedCaller(caller)),
         }
     }
@@ -308,7 +315,7 @@ impl Cluster {
             self.candidates.timed.submitted.remove(&ticket).expect("it is awaited");
         match (submitted, result) {
             (Submitted::ForAgent(id), result) => self.continue_for_agent(id, result),
-            (Submitted::Removal, _) => {}
+            (Submitted::EarlyClaim(_) | Submitted::Removal, _) => {}
             (Submitted::Renewal(lease), _) => self.oracle.lease_ends.renewed(lease),
             (Submitted::Write(caller), Ok(Outcome::Refused(refusal)))
                 if refusal != Refusal::NotHeld =>
@@ -335,7 +342,7 @@ impl Cluster {
                 Submitted::ForAgent(id) => {
                     self.continue_for_agent(id, Err(RequestError::OutcomeUnknown))
                 }
-                Submitted::Removal => {}
+                Submitted::EarlyClaim(_) | Submitted::Removal => {}
                 Submitted::Renewal(lease) => self.oracle.lease_ends.renewed(lease),
                 Submitted::Write(caller) => {
                     self.timed_caller(caller).open = None;
@@ -354,17 +361,18 @@ impl Cluster {
     ) {
         let ticket = self.timed_ticket(host, submitted);
         self.log(|| format!("n{} submits {ticket:?}: {operation:?}", self.nodes[host].id));
+        let agent = match submitted {
+            Submitted::EarlyClaim(agent) => agent,
+            Submitted::ForAgent(_) => Some(agent_locks::HOST),
+            _ => None,
+        };
         let (priority, deadline) = (Priority::Application, self.deadline(host));
         self.handle(
             host,
             Event::Submit {
                 ticket,
                 operation,
-                submitter: Submitter {
-                    idempotency,
-                    agent: matches!(submitted, Submitted::ForAgent(_)).then_some(agent_locks::HOST),
-                    ..Submitter::default()
-                },
+                submitter: Submitter { idempotency, agent, ..Submitter::default() },
                 priority,
                 deadline,
             },

@@ -10,7 +10,7 @@ use quorumd_base::{Index, Instant, LeaseId, Term, log, mutant, write_lock};
 use super::leases::released::ReleasedLeases;
 use super::{Action, Replica, View, audit};
 use crate::raft::{Entry, Payload};
-use crate::state::{Applied, Bind, Command, LeaseChange, Operation, Outcome, StateMachine};
+use crate::state::{Applied, Bind, Claim, Command, LeaseChange, Operation, Outcome, StateMachine};
 use crate::watch::History;
 use crate::wire::decode_stamped;
 
@@ -131,6 +131,7 @@ impl Replica {
 
         self.apply_to_leases(view, now, &applied);
         view.claims.apply(&command, &applied, &view.machine, now);
+        self.complete_early_claims(view, now, &applied);
         self.published.queues.append(&mut applied.queues);
         self.complete_own_request(view, now, &command, applied);
         true
@@ -151,6 +152,29 @@ impl Replica {
                 .to_owned(),
         ));
         false
+    }
+
+    /// Starts the deadlines of this node's early claims that the entry has applied.
+    fn complete_early_claims(&mut self, view: &mut View, now: Instant, applied: &Applied) {
+        for &(id, request) in &applied.early_claims {
+            let lease = view.machine.lease(id).expect("a claimed lease is alive after its entry");
+            match view.claims.take_early(id) {
+                Some((noted, sent)) if noted == request => {
+                    mutant!(EarlyClaimCountsFromTurn, let sent = now);
+                    view.promises.keep(lease, sent);
+                    view.claims.note_sent(id, sent);
+                }
+                // Nobody was told of the waiter, and the claim has voided its removal.
+                None if (request.node, request.boot) == (self.node, self.boot) => {
+                    mutant!(EarlyClaimIsLeftBehind, continue);
+                    let Some((queue, token)) = view.machine.timed_lock_of(id) else { continue };
+                    let forgo = Operation::Forgo { queue, token, generation: Claim::FIRST };
+                    self.requests.submit_own(forgo, now);
+                }
+                // A request that knows the waiter claims again, or removes it.
+                _ => {}
+            }
+        }
     }
 
     /// Responds to the caller, if the entry is a request of this node.
@@ -218,6 +242,11 @@ impl Replica {
         }
 
         if let Some(ticket) = finished.ticket {
+            if let Outcome::Acquired { lease, ahead: 1.., .. } = applied.outcome
+                && let Some(lease) = view.machine.lease(lease)
+            {
+                view.claims.note_sent_early(lease, *request, received);
+            }
             self.respond(ticket, Ok(applied.outcome));
         }
     }

@@ -95,6 +95,7 @@ pub use leases::restart::{PlannedRestart, Polls, RestartNotice, RestartStep, Sto
 pub use leases::step_terms::Step;
 pub use leases::steps::{Departure, Handover, StepAction, StepRequest, Steps, Worker};
 pub use leases::timed::Moment;
+pub use leases::timed::approach::NEAR_WAITERS_MAX;
 pub use leases::timed::grants::TimedGrants;
 pub use leases::timed::remote::{AgentGrant, Leeway, SignOfLife};
 pub use leases::timed::request::{TimedAction, TimedRequest};

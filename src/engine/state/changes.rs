@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quorumd_base::{LeaseId, Revision};
+use quorumd_base::{LeaseId, RequestId, Revision};
 
 use super::{Operation, Outcome, QueueName, Record};
 
@@ -20,6 +20,8 @@ pub struct Applied {
     pub queues: Vec<QueueName>,
     /// Leases that lost a queue entry, or whose waiter became a lock holder.
     pub affected: Vec<LeaseId>,
+    /// The leases whose early claims this entry has applied, with the requests that brought them.
+    pub early_claims: Vec<(LeaseId, RequestId)>,
     /// The new oldest readable revision, if this entry compacted the history.
     pub compacted: Option<Revision>,
     /// The rest of the request, if the entry did only a part of it. One entry changes at most

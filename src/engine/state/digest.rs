@@ -10,8 +10,8 @@ use quorumd_base::{
 
 use super::keys::Content;
 use super::{
-    Author, Bind, Cause, EndReason, Gap, Hold, IdempotencyKey, Lease, Outcome, PendingRestore,
-    QueueKind, QueueName, Record, Remembered, Row, RowKey, TxnResult,
+    Author, Bind, Cause, EndReason, Gap, Hold, IdempotencyKey, Lease, Outcome, Owner,
+    PendingRestore, QueueKind, QueueName, Record, Remembered, Row, RowKey, TxnResult,
 };
 
 /// The sum of the hashes of all rows but `Meta`. A sum does not depend on the order of the rows, so
@@ -272,11 +272,12 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
             .word(claim.follows_others.into()),
         None => hash,
     };
-    let hash = lease.owner.iter().fold(hash, |hash, owner| {
-        let hash = hash.tag(3).word(owner.sidecar.kernel).word(owner.sidecar.start);
-        let hash = owner.number.into_iter().fold(hash, |hash, number| hash.tag(4).word(number));
-        let hash = owner.process.iter().fold(hash, |hash, it| hash.tag(5).bytes(it.as_bytes()));
-        owner.deadline.iter().fold(hash, |hash, it| hash.tag(6).word(it.raw_us).word(it.slewed_us))
+    let hash = lease.owner.as_deref().into_iter().fold(hash, with_owner);
+    let hash = lease.early_claim.iter().fold(hash, |hash, claim| {
+        let RequestId { node, boot, sequence } = claim.request;
+        let hash = hash.tag(23).word(node.get()).word(boot.get()).word(sequence.get());
+        let hash = hash.word(claim.term.get()).word(claim.at.0).word(claim.ttl.as_micros());
+        claim.owner.as_deref().into_iter().fold(hash, with_owner)
     });
     let hash = lease.bounds.iter().fold(hash, |hash, bounds| {
         let hash = hash.tag(20).word(bounds.length.as_micros());
@@ -287,6 +288,13 @@ pub(super) fn lease_hash(lease: &Lease) -> u64 {
         Some(process) => hash.bytes(process.as_bytes()).end(),
         None => hash.end(),
     }
+}
+
+fn with_owner(hash: Hash, owner: &Owner) -> Hash {
+    let hash = hash.tag(3).word(owner.sidecar.kernel).word(owner.sidecar.start);
+    let hash = owner.number.into_iter().fold(hash, |hash, number| hash.tag(4).word(number));
+    let hash = owner.process.iter().fold(hash, |hash, it| hash.tag(5).bytes(it.as_bytes()));
+    owner.deadline.iter().fold(hash, |hash, it| hash.tag(6).word(it.raw_us).word(it.slewed_us))
 }
 
 /// Returns the hash of a queue's slots.

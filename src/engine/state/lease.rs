@@ -608,6 +608,7 @@ fn lease_of(id: LeaseId, request: RequestId, new: &NewLease) -> Lease {
         taken_over_by: None,
         idempotency: None,
         last_claim: None,
+        early_claim: None,
         owner: None,
         bounds: None,
         covered: BTreeSet::new(),

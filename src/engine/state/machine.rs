@@ -86,6 +86,9 @@ pub(crate) struct Effects {
     pub(super) leases: Vec<LeaseChange>,
     pub(super) queues: BTreeSet<QueueName>,
     pub(super) affected: Vec<LeaseId>,
+    /// The waiters with an early claim that have become holders.
+    pub(super) turns: Vec<(QueueName, Token)>,
+    pub(super) early_claims: Vec<(LeaseId, RequestId)>,
     /// The time of the entry, if it is not that of the log's clock.
     pub(super) wall: Option<WallMillis>,
     /// The author of the versions that this entry makes. `None` in format 1.
@@ -175,6 +178,7 @@ impl StateMachine {
             }
             None => {
                 let outcome = self.execute(command, &mut effects);
+                self.apply_early_claims(&mut effects);
                 // Only the last part of a request is remembered, so that a retry continues an
                 // unfinished one.
                 if effects.rest.is_none() {
@@ -198,6 +202,7 @@ impl StateMachine {
             leases: effects.leases,
             queues: effects.queues.into_iter().collect(),
             affected: effects.affected,
+            early_claims: effects.early_claims,
             compacted: effects.compacted,
             rest: effects.rest,
         }

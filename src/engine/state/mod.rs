@@ -106,6 +106,7 @@ pub use outcome::{Limit, Outcome, Refusal, TxnResult};
 pub use queue::QueuePosition;
 pub use queue::candidate::{Candidacy, Candidate, StepBounds};
 pub use queue::claim::Claim;
+pub use queue::early_claim::EarlyClaim;
 pub use queue::entry_key::{kind_prefix, parse_queue_key, queue_key, queue_prefix};
 pub use queue::fence::Fence;
 pub use queue::history::{EndReason, Hold, HoldEnd};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorumd_base::{Boot, LeaseId, NodeId, Revision, SERVICE_REPORT_PREFIX, Span, Token};
 
-use super::{Bind, IdempotencyKey, LastClaim, Mode, Owner, QueueName, TakenOverBy};
+use super::{Bind, EarlyClaim, IdempotencyKey, LastClaim, Mode, Owner, QueueName, TakenOverBy};
 
 /// A key with its value at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +58,8 @@ pub struct Lease {
     pub idempotency: Option<IdempotencyKey>,
     /// The last claim of a timed lock. Format 6.
     pub last_claim: Option<LastClaim>,
+    /// The claim that the turn of a waiting timed lock applies. Format 10.
+    pub early_claim: Option<Box<EarlyClaim>>,
     /// What is true of all grants to a candidate, or of a timed lock. Format 7. From format 10 on,
     /// also when the announcement of a restart is over.
     pub owner: Option<Box<Owner>>,

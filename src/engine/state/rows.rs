@@ -213,6 +213,7 @@ pub(super) fn lease_row(lease: &Lease) -> Row {
         taken_over_by: lease.taken_over_by,
         idempotency: lease.idempotency.clone(),
         last_claim: lease.last_claim,
+        early_claim: lease.early_claim.clone(),
         owner: lease.owner.clone(),
         bounds: lease.bounds.clone(),
         covered: lease.covered.clone(),

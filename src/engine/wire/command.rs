@@ -292,36 +292,6 @@ message! {
     }
 }
 
-impl Value for Box<Fence> {
-    fn write(&self, out: &mut Writer) {
-        Fence::write(self, out);
-    }
-
-    fn read(reader: &mut Reader, rule: &()) -> Result<Self, WireError> {
-        Fence::read(reader, rule).map(Box::new)
-    }
-}
-
-impl Value for Box<Owner> {
-    fn write(&self, out: &mut Writer) {
-        Owner::write(self, out);
-    }
-
-    fn read(reader: &mut Reader, rule: &()) -> Result<Self, WireError> {
-        Owner::read(reader, rule).map(Box::new)
-    }
-}
-
-impl Value for Box<StepBounds> {
-    fn write(&self, out: &mut Writer) {
-        StepBounds::write(self, out);
-    }
-
-    fn read(reader: &mut Reader, rule: &()) -> Result<Self, WireError> {
-        StepBounds::read(reader, rule).map(Box::new)
-    }
-}
-
 one_of! {
     Holder { 2 Existing(0), 3 New(0) }
 }

@@ -175,16 +175,6 @@ const LEARNER: u32 = 4;
 const GOAL_VOTER: u32 = 8;
 const GOAL_LEARNER: u32 = 16;
 
-impl Value for Box<Membership> {
-    fn write(&self, out: &mut Writer) {
-        Membership::write(self, out);
-    }
-
-    fn read(reader: &mut Reader, rule: &()) -> Result<Self, WireError> {
-        Membership::read(reader, rule).map(Box::new)
-    }
-}
-
 /// A configuration is a message with the repeated field 1: one [`MemberRow`] for each member.
 impl Value for Membership {
     fn write(&self, out: &mut Writer) {

@@ -12,8 +12,8 @@ use super::command::check_process;
 use super::seal::{open, seal};
 use super::values::{Fixed, Number, check_length};
 use crate::state::{
-    Author, Cause, EndReason, Gap, Hold, HoldEnd, IdempotencyKey, LastClaim, Lease, Meta,
-    PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, TakenOverBy,
+    Author, Cause, EarlyClaim, EndReason, Gap, Hold, HoldEnd, IdempotencyKey, LastClaim, Lease,
+    Meta, PendingRestore, QueueKind, QueueName, Remembered, Row, RowKey, TakenOverBy,
 };
 
 const ROW_VERSION: u8 = 1;
@@ -199,6 +199,13 @@ codes! {
 
 message! {
     Author { 1 node, 2 uid, 3 at, 4 cause, 5 order }
+    EarlyClaim {
+        1 request,
+        2 term,
+        3 at,
+        4 ttl: limits::TTL_MIN..=limits::EARLY_CLAIM_TTL_MAX,
+        5 owner,
+    }
     Gap { _ to, 1 epoch, 2 epoch_revision, 3 from, 4 has_lost_writes, 5 is_rise }
     Hold {
         _ token,
@@ -233,6 +240,7 @@ message! {
         17 taken_over_by,
         20 bounds,
         22 covered: 0..=limits::LEASES_MAX,
+        23 early_claim,
         _ keys,
     }
     TakenOverBy { 1 node, 2 uid }

@@ -431,6 +431,7 @@ pub(crate) fn row(rng: &mut Rng, kind: u64) -> (RowKey, Row) {
                 taken_over_by: None,
                 idempotency: None,
                 last_claim: None,
+                early_claim: None,
                 owner: None,
                 bounds: None,
                 covered: BTreeSet::new(),

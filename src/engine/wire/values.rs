@@ -13,6 +13,8 @@ use quorumd_base::{
 
 use super::WireError;
 use super::codec::{BYTES, FIXED32, FIXED64, Field, NEEDLESS, Reader, VARINT, Value, Writer};
+use crate::raft::Membership;
+use crate::state::{EarlyClaim, Fence, Owner, StepBounds};
 
 /// The rule of text, bytes and lists: how many bytes or items they may have.
 pub(super) type Size = RangeInclusive<usize>;
@@ -79,6 +81,23 @@ newtypes! {
     Token: VARINT,
     WallMillis: VARINT,
 }
+
+/// Lets a field keep each of these messages in a box.
+macro_rules! boxed {
+    ($($message:ty),+) => {$(
+        impl Value for Box<$message> {
+            fn write(&self, out: &mut Writer) {
+                <$message>::write(self, out);
+            }
+
+            fn read(reader: &mut Reader, rule: &()) -> Result<Self, WireError> {
+                <$message>::read(reader, rule).map(Box::new)
+            }
+        }
+    )+};
+}
+
+boxed!(EarlyClaim, Fence, Membership, Owner, StepBounds);
 
 impl<T: Number> Value for T {
     const TYPE: u32 = <T as Number>::TYPE;

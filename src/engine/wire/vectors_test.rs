@@ -133,6 +133,7 @@ fn generated() -> String {
     rises(&mut line);
     takeovers(&mut line);
     restarts(&mut line);
+    early_claims(&mut line);
     line("backup-v3", &with_history().concat());
     lines
 }
@@ -510,6 +511,20 @@ fn restarts(line: &mut impl FnMut(&str, &[u8])) {
     let operation = Operation::AnnounceRestart { leases: lease.covered.clone(), owner };
     let command = Command { operation, ..samples::command(&mut Rng::new(3)) };
     line("command-v1", &encode_command(&command));
+    let key = encode_row_key(&RowKey::Lease(lease.id));
+    line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
+}
+
+fn early_claims(line: &mut impl FnMut(&str, &[u8])) {
+    use crate::replica::tests::cluster::lease_record;
+    use crate::state::{EarlyClaim, Owner, Sidecar};
+
+    let sidecar = Sidecar { kernel: 1, start: 2 };
+    let owner = Some(Box::new(Owner { sidecar, number: Some(3), process: None, deadline: None }));
+    let (request, ttl) = (samples::command(&mut Rng::new(3)).request, Span::from_secs(7));
+    let claim = EarlyClaim { request, term: Term(4), at: WallMillis(5), ttl, owner };
+    let mut lease = lease_record(3, ttl, Bind::None, None);
+    (lease.is_timed, lease.early_claim) = (true, Some(Box::new(claim)));
     let key = encode_row_key(&RowKey::Lease(lease.id));
     line(&format!("row-v1 {}", hex(&key)), &encode_row(&key, &Row::Lease(lease)));
 }

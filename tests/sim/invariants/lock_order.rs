@@ -196,12 +196,23 @@ impl LockOrder {
     }
 
     fn follow_claims(&mut self, command: &Command, applied: &Applied, machine: &StateMachine) {
-        let Outcome::Acquired { lease, token, ahead, .. } = applied.outcome else { return };
         // Nothing is granted with a token that is too low, or after an operator's takeover.
-        let may_be_granted = !is_too_low(token, self.risen_to, machine)
-            && !machine.lease(lease).is_some_and(Lease::is_taken_over);
+        let may_be_granted = |lease, token| {
+            !is_too_low(token, self.risen_to, machine)
+                && !machine.lease(lease).is_some_and(Lease::is_taken_over)
+        };
+        for &(lease, _) in &applied.early_claims {
+            let (queue, token) = machine.timed_lock_of(lease).expect("it was claimed");
+            let is_due = may_be_granted(lease, token) && !machine.is_waiting(&queue, token);
+            let is_first = self.unclaimed.remove(&token);
+            crate::ensure!(is_due && is_first, "early_claim", "{token} is claimed out of turn");
+        }
+
+        let Outcome::Acquired { lease, token, ahead, .. } = applied.outcome else { return };
         match command.operation {
-            Operation::Claim(_) | Operation::Lead(_) if ahead == 0 && may_be_granted => {
+            Operation::Claim(_) | Operation::Lead(_)
+                if ahead == 0 && may_be_granted(lease, token) =>
+            {
                 self.unclaimed.remove(&token);
             }
             Operation::AcquireTimed { .. } | Operation::Lead(_)

@@ -15,7 +15,7 @@ use quorumd_base::{
 use super::attachments::Attachments;
 use super::backlog::{Backlog, skips_backlog};
 use super::capacity::{Demand, InFlight};
-use super::group_commit::Group;
+use super::group_commit::{Group, patience};
 use super::reservations::{Origin, PREFIX, Reservations};
 use crate::raft::Urgency;
 use crate::replica::Now;
@@ -48,6 +48,8 @@ pub(crate) struct Accepted {
     pub(crate) attempt: u32,
     pub(crate) command: Bytes,
     pub(crate) urgency: Urgency,
+    /// Until when the request may wait for another one to share its append (`group_commit.rs`).
+    pub(crate) waits_until: Option<Instant>,
 }
 
 impl Accepted {
@@ -123,6 +125,7 @@ impl Admission {
             attempt: forwarded.attempt,
             command: forwarded.command.clone(),
             urgency: urgency(&command.operation),
+            waits_until: patience(&command.operation, machine).map(|it| pressure.now + it),
         };
         // Locks and leases must not wait behind bulk writes (`backlog.rs`).
         if !demand.adds_data() && skips_backlog(forwarded, &command.operation) {

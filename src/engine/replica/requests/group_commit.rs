@@ -3,14 +3,39 @@
 //! An append costs each voter messages, wake-ups and a sync, which is as much as a dozen entries
 //! cost. After a group of several entries, their callers are likely to write again, so the leader
 //! waits until this group is committed and the next one is as large. Under light load nobody waits.
+//!
+//! The exception are the waiters of a contended timed lock. Their writes are not urgent, but a sync
+//! for one of them would delay the release that all are waiting for. So they share the next append.
 
 use quorumd_base::{Instant, Span};
 
 use crate::replica::Replica;
+use crate::state::{Operation, StateMachine, WaitPolicy};
 
 /// Longest time from one group to the next, so that a slow link or disk has several under way, and
 /// callers that do not return cost little.
 const WAIT_MAX: Span = Span::from_millis(2);
+/// Longest time for which the write of a waiter waits for another append.
+const WAITER_PATIENCE: Span = Span::from_millis(10);
+/// With this many waiters, the queue does not run empty while their writes wait.
+const BUSY_QUEUE_WAITERS_MIN: usize = 3;
+
+/// Returns for how long an operation may wait for another one, if it delays nobody meanwhile.
+pub(super) fn patience(operation: &Operation, machine: &StateMachine) -> Option<Span> {
+    let queue = match operation {
+        Operation::AcquireTimed { acquire, .. } if acquire.wait_policy == WaitPolicy::Wait => {
+            &acquire.queue
+        }
+        Operation::Claim(claim)
+            if machine.is_waiting(&claim.queue, claim.token)
+                && machine.entry_lease(&claim.queue, claim.token)?.is_timed =>
+        {
+            &claim.queue
+        }
+        _ => return None,
+    };
+    (machine.waiter_count(queue) >= BUSY_QUEUE_WAITERS_MIN).then_some(WAITER_PATIENCE)
+}
 
 /// The entries that a leader has appended together.
 #[derive(Clone, Copy, Debug)]
@@ -22,12 +47,21 @@ pub(crate) struct Group {
 impl Replica {
     /// Returns until when the accepted requests wait for others, or `None` if none of them waits.
     pub(crate) fn group_deadline(&self) -> Option<Instant> {
+        self.waiters_deadline().max(self.busy_deadline()).filter(|&deadline| self.now < deadline)
+    }
+
+    fn waiters_deadline(&self) -> Option<Instant> {
+        let accepted = self.admission.accepted();
+        let all_may_wait = accepted.iter().all(|request| request.waits_until.is_some());
+        accepted.first()?.waits_until.filter(|_| all_may_wait)
+    }
+
+    fn busy_deadline(&self) -> Option<Instant> {
         let last = self.admission.last_group()?;
         let accepted = self.admission.accepted().len();
         let is_busy = last.entries >= self.options.busy_group_entries;
         let is_complete = accepted >= last.entries && self.raft.commit() == self.raft.last_index();
-        let deadline = last.at + WAIT_MAX;
-        (accepted > 0 && is_busy && !is_complete && self.now < deadline).then_some(deadline)
+        (accepted > 0 && is_busy && !is_complete).then_some(last.at + WAIT_MAX)
     }
 }
 

@@ -28,7 +28,7 @@ use crate::raft::LogStart;
 use crate::replica::snapshots::receiver::OfferContext;
 use crate::replica::snapshots::sender::Step;
 use crate::replica::{Action, Replica, RequestError, SnapshotDone, SnapshotJob, View};
-use crate::state::{Bind, Claim, LeaseChange, Meta, Operation, Outcome, StateMachine};
+use crate::state::{Bind, Claim, Lease, LeaseChange, Meta, Operation, Outcome, StateMachine};
 use crate::watch::History;
 use crate::wire::{PeerMessage, SnapshotMessage, SnapshotOffer, SnapshotRefusal, decode_command};
 
@@ -278,11 +278,22 @@ impl Replica {
         let shared = self.shared_view();
         let mut view = write_lock(&shared);
         let View { machine, promises, claims, .. } = &mut *view;
+        let own = (self.node, self.boot);
+        let is_unknown_waiter = |lease: &&Lease| {
+            let sender = lease.early_claim.as_ref().map(|it| (it.request.node, it.request.boot));
+            sender == Some(own) && !claims.knows_early_claim(lease.id)
+        };
+        // As in `complete_early_claims`.
+        for waiter in former.leases().filter(is_unknown_waiter) {
+            if let Some((queue, token)) = machine.timed_lock_of(waiter.id) {
+                let forgo = Operation::Forgo { queue, token, generation: Claim::FIRST };
+                self.requests.submit_own(forgo, now);
+            }
+        }
         claims.assume_unseen(machine, now);
         self.keepalives.install(machine.leases());
 
         let before: BTreeSet<LeaseId> = former.leases().map(|lease| lease.id).collect();
-        let own = (self.node, self.boot);
         let mut host = None;
         let mut orphans = Vec::new();
         let mut adopted = Vec::new();

@@ -601,6 +601,7 @@ pub(crate) fn lease_record(id: u64, ttl: Span, bind: Bind, parent: Option<u64>) 
         taken_over_by: None,
         idempotency: None,
         last_claim: None,
+        early_claim: None,
         owner: None,
         bounds: None,
         covered: BTreeSet::new(),

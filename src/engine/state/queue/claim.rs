@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use quorumd_base::{Feature, LeaseId, MOVE_PREFIX, NodeId, Span, Token, mutant};
+use quorumd_base::{Feature, LeaseId, MOVE_PREFIX, NodeId, RequestId, Span, Token, mutant};
 
 use super::EntryRecord;
 use crate::state::machine::Effects;
@@ -47,8 +47,23 @@ impl StateMachine {
         claim: &Claim,
         effects: &mut Effects,
     ) -> Outcome {
+        let outcome = self.claim_for(command.request, command.owner().node, claim, effects);
+        if let Outcome::Acquired { lease, ahead: 1.., .. } = outcome {
+            self.keep_early_claim(command, lease, claim.ttl, claim.owner.as_deref());
+        }
+        outcome
+    }
+
+    /// Applies a claim that `request` has made for a caller on `host`.
+    pub(super) fn claim_for(
+        &mut self,
+        request: RequestId,
+        host: NodeId,
+        claim: &Claim,
+        effects: &mut Effects,
+    ) -> Outcome {
         let &Claim { ref queue, mut token, generation, ttl, ref owner, ref bounds } = claim;
-        let (host, owner) = (command.owner().node, owner.as_deref());
+        let owner = owner.as_deref();
         let is_claimable = |lease: &&Lease| {
             lease.generation == generation
                 && lease.kind().is_claimed()
@@ -73,7 +88,7 @@ impl StateMachine {
         if !self.is_waiting(queue, token) {
             self.change_lease(lease, |lease| lease.bounds.clone_from(bounds));
             self.restart_lease(lease, ttl, host, owner, effects);
-            self.record_claim(command.request, lease, effects);
+            self.record_claim(request, lease, effects);
         }
         self.acquired(queue, lease, token, effects)
     }
@@ -122,6 +137,7 @@ impl StateMachine {
             let keeps_ttl = protects_other_keys && lease.is_shared();
             lease.ttl = if keeps_ttl { ttl.max(lease.ttl) } else { ttl };
             lease.add_owner(host, owner);
+            lease.early_claim = None;
             lease.generation += 1;
         });
         if !effects.leases.contains(&LeaseChange::Began(lease)) {

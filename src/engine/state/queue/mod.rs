@@ -15,6 +15,7 @@
 pub(super) mod barrier;
 pub(super) mod candidate;
 pub(super) mod claim;
+pub(super) mod early_claim;
 pub(super) mod entry_key;
 pub(super) mod fence;
 pub(super) mod history;
@@ -529,8 +530,11 @@ impl StateMachine {
             self.forget_repeated_acquire(token);
             self.forget_late_holder(token);
         }
-        for (token, _) in new_holders {
+        for (token, lease) in new_holders {
             self.note_turn(token);
+            if self.lease(lease).is_some_and(|lease| lease.early_claim.is_some()) {
+                effects.turns.push((name.clone(), token));
+            }
         }
         if let Some((token, lease)) = holder {
             self.hold_began(&name, token, lease, effects);
@@ -573,6 +577,12 @@ impl StateMachine {
             Mode::Shared if queue.slots == 1 => rank >= queue.shared_at_head,
             _ => queue.ahead(rank) > 0,
         })
+    }
+
+    /// Returns how many waiters are before a queue entry. Zero if it holds, or does not exist.
+    pub fn waiters_before(&self, name: &QueueName, token: Token) -> usize {
+        let Some(queue) = self.queues.get(name) else { return 0 };
+        queue.rank(token).map_or(0, |rank| rank.saturating_sub(queue.holder_count()))
     }
 
     /// Returns the lease of the queue entry with this token, if there is one.

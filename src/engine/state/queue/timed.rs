@@ -42,7 +42,8 @@ impl Lease {
 }
 
 impl StateMachine {
-    /// Applies `Operation::AcquireTimed`. A free lock is claimed in the same entry.
+    /// Applies `Operation::AcquireTimed`. A free lock is claimed in the same entry, and a waiter
+    /// leaves an early claim.
     pub(crate) fn acquire_timed(
         &mut self,
         command: &Command,
@@ -72,6 +73,9 @@ impl StateMachine {
                 lease.ttl = lease.ttl.clamp(TIMED_WAITER_TTL_MIN, TIMED_WAITER_TTL_MAX);
             }
         });
+        if let (1.., Holder::New(new)) = (ahead, &acquire.holder) {
+            self.keep_early_claim(command, lease, new.ttl, owner);
+        }
         outcome
     }
 

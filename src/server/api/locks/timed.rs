@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use quorumd_base::{Instant, LeaseId, Span, Token, limits};
-use quorumd_engine::replica::{Leeway, RequestError, TimedAction, TimedRequest};
+use quorumd_engine::replica::{Leeway, NEAR_WAITERS_MAX, RequestError, TimedAction, TimedRequest};
 use quorumd_engine::state::{
     IdempotencyKey, Mode, Operation, Outcome, Owner, QueueKind, QueueName, Refusal, queue_key,
 };
@@ -162,8 +162,9 @@ impl Attempt {
                         async move { node.keepalive(lease, limits::TIMEOUT_DEFAULT).await },
                     );
                 }
+                TimedAction::ClaimEarly(claim) => self.claim_early(claim),
                 TimedAction::Wait(token, until) => {
-                    self.wait(token, until).await?;
+                    self.wait(token, until, request.is_far_back()).await?;
                     self.check_agent(request)?;
                     deadline = Clock.instant() + self.timeout;
                 }
@@ -206,10 +207,21 @@ impl Attempt {
         }
     }
 
-    async fn wait(&mut self, token: Token, until: Instant) -> Result<(), ApiError> {
-        let node = &self.context.node;
-        let mut turn = node.follow(Topic::Turn(self.queue.clone(), token));
-        if !node.view().machine.is_waiting(&self.queue, token) {
+    /// The wait goes on meanwhile. If this fails, the waiter claims at its turn.
+    fn claim_early(&self, claim: Operation) {
+        let (context, permit, timeout) = (self.context.clone(), self.permit.clone(), self.timeout);
+        tokio::spawn(async move { context.submit(&permit.requester(timeout), None, claim).await });
+    }
+
+    async fn wait(&mut self, token: Token, until: Instant, is_far: bool) -> Result<(), ApiError> {
+        let (node, queue) = (&self.context.node, &self.queue);
+        let topic = if is_far { Topic::Near } else { Topic::Turn };
+        let mut turn = node.follow(topic(queue.clone(), token));
+        let has_to_wait = match is_far {
+            true => node.view().machine.waiters_before(queue, token) > NEAR_WAITERS_MAX,
+            false => node.view().machine.is_waiting(queue, token),
+        };
+        if !has_to_wait {
             return Ok(());
         }
 

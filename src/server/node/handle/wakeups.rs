@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use quorumd_base::{LeaseId, Revision, Token, limits, lock};
-use quorumd_engine::replica::Published;
+use quorumd_engine::replica::{NEAR_WAITERS_MAX, Published};
 use quorumd_engine::state::{Event, LeaseChange, QueueName, StateMachine, parse_queue_key};
 use quorumd_engine::watch::{Cursor, Delivery, History, Registry, WatcherId};
 use tokio::sync::Notify;
@@ -26,6 +26,8 @@ pub enum Topic {
     Leader(QueueName),
     /// A lease: it began or ended, or this node's promise for it changed.
     Lease(LeaseId),
+    /// A waiter is near its turn, or beyond it. The subscription should end then.
+    Near(QueueName, Token),
     /// A queue: any entry was added, removed or changed. If each entry had a task that follows this
     /// all the time, a queue would cost the square of its length.
     Queue(QueueName),
@@ -71,6 +73,7 @@ impl Waiting {
         let Some((queue, ..)) = parse_queue_key(&event.record.key) else { return };
         let token = Token(event.previous.as_ref().unwrap_or(&event.record).create_revision.get());
         if !machine.is_waiting(&queue, token) {
+            self.wake(&Topic::Near(queue.clone(), token));
             self.wake(&Topic::Turn(queue.clone(), token));
         }
 
@@ -84,12 +87,17 @@ impl Waiting {
         self.wake(&Topic::Entry(queue, token));
     }
 
-    /// Wakes the new holders. Turns come in the order of the tokens, so the first entry that still
-    /// waits ends the search.
+    /// Wakes the new holders, and the waiters that have come near their turn.
     fn wake_turns(&self, queue: &QueueName, machine: &StateMachine) {
-        let turn = |token| Topic::Turn(queue.clone(), Token(token));
-        for (topic, _) in self.subscriptions.range(turn(0)..=turn(u64::MAX)) {
-            if matches!(topic, Topic::Turn(_, token) if machine.is_waiting(queue, *token)) {
+        self.wake_head(|it| Topic::Turn(queue.clone(), it), |it| !machine.is_waiting(queue, it));
+        let is_near = |token| machine.waiters_before(queue, token) <= NEAR_WAITERS_MAX;
+        self.wake_head(|token| Topic::Near(queue.clone(), token), is_near);
+    }
+
+    /// Entries advance in the order of their tokens, so the first that is not due ends the search.
+    fn wake_head(&self, topic_of: impl Fn(Token) -> Topic, is_due: impl Fn(Token) -> bool) {
+        for (topic, _) in self.subscriptions.range(topic_of(Token(0))..=topic_of(Token(u64::MAX))) {
+            if matches!(topic, Topic::Near(_, token) | Topic::Turn(_, token) if !is_due(*token)) {
                 return;
             }
             self.wake(topic);

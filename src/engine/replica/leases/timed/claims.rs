@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use quorumd_base::{Boot, Instant, LeaseId, NodeId, Span, mutant};
+use quorumd_base::{Boot, Instant, LeaseId, NodeId, RequestId, Span, mutant};
 
 use crate::state::{Applied, Claim, Command, Lease, LeaseChange, Operation, Outcome, StateMachine};
 use crate::wire::FORMAT_MIN;
@@ -18,6 +18,8 @@ pub(super) type Daemon = (NodeId, Boot);
 #[derive(Debug, Default)]
 pub(crate) struct OpenClaims {
     by_lease: BTreeMap<LeaseId, Vec<OpenClaim>>,
+    /// When this node sent the early claims that still wait for their turn.
+    early: BTreeMap<LeaseId, (RequestId, Instant)>,
     /// True once this table has begun with a state in which members serve. Entries of older
     /// formats do not show all grants.
     is_complete: bool,
@@ -32,18 +34,21 @@ struct OpenClaim {
     runs_out: Instant,
     /// When this node sent the claim. `None` if no request may be granted under it.
     sent: Option<Instant>,
+    /// True if the claim has waited in its lease for the turn.
+    was_early: bool,
 }
 
 impl OpenClaims {
     /// Continues with a state that was loaded or installed, or has left an old format.
     pub(crate) fn assume_unseen(&mut self, machine: &StateMachine, now: Instant) {
         self.by_lease.retain(|&lease, _| machine.lease(lease).is_some());
+        self.early.retain(|&id, _| machine.lease(id).is_some_and(|it| it.early_claim.is_some()));
         for lease in machine.leases().filter(|lease| lease.is_timed) {
             let last_seen = self.of(lease.id).last().map_or(Claim::NONE_YET, |it| it.generation);
             let unseen = self.is_complete.then(|| lease.generation.saturating_sub(last_seen));
             match (unseen, lease.last_claim) {
                 (Some(0), _) => {}
-                (_, None) => self.open(lease, None, now),
+                (_, None) => _ = self.open(lease, None, now),
                 (_, Some(last)) => {
                     if last.follows_others && unseen != Some(1) {
                         self.open(lease, None, now);
@@ -70,14 +75,25 @@ impl OpenClaims {
         let daemon = Some((command.request.node, command.request.boot));
         for &change in &applied.leases {
             match (change, &applied.outcome) {
-                (LeaseChange::Began(id), Outcome::Acquired { ahead: 0, .. }) => {
+                (LeaseChange::Began(id), &Outcome::Acquired { ahead: 0, lease, .. })
+                    if id == lease =>
+                {
+                    self.early.remove(&id);
                     if let Some(lease) = machine.lease(id).filter(|lease| lease.is_timed) {
                         self.open(lease, daemon, now);
                     }
                 }
                 (LeaseChange::Began(_), _) => {}
-                (LeaseChange::Ended(id), _) => _ = self.by_lease.remove(&id),
+                (LeaseChange::Ended(id), _) => {
+                    self.by_lease.remove(&id);
+                    self.early.remove(&id);
+                }
             }
+        }
+
+        for &(id, request) in &applied.early_claims {
+            let lease = machine.lease(id).expect("a claimed lease is alive after its entry");
+            self.open(lease, Some((request.node, request.boot)), now).was_early = true;
         }
 
         if let Operation::Forgo { queue, token, generation }
@@ -89,12 +105,13 @@ impl OpenClaims {
         }
     }
 
-    fn open(&mut self, lease: &Lease, daemon: Option<Daemon>, now: Instant) {
+    fn open(&mut self, lease: &Lease, daemon: Option<Daemon>, now: Instant) -> &mut OpenClaim {
         // Most locks never have a second daemon.
         let claims = self.by_lease.entry(lease.id).or_insert_with(|| Vec::with_capacity(1));
         claims.retain(|claim| claim.daemon != daemon && claim.runs_out > now);
-        let runs_out = now + lease.ttl;
-        claims.push(OpenClaim { daemon, generation: lease.generation, runs_out, sent: None });
+        let (generation, runs_out) = (lease.generation, now + lease.ttl);
+        claims.push(OpenClaim { daemon, generation, runs_out, sent: None, was_early: false });
+        claims.last_mut().expect("it was just added")
     }
 
     /// Notes when this node sent the claim that it has just applied, if the entry was one.
@@ -104,9 +121,32 @@ impl OpenClaims {
         }
     }
 
+    /// Notes when this node sent the request that it has just applied, if that has left an early
+    /// claim in the lease.
+    pub(crate) fn note_sent_early(&mut self, lease: &Lease, request: RequestId, sent: Instant) {
+        if lease.early_claim.as_ref().is_some_and(|claim| claim.request == request) {
+            self.early.insert(lease.id, (request, sent));
+        }
+    }
+
+    /// Removes what [`note_sent_early`](Self::note_sent_early) has last noted for a lease.
+    pub(crate) fn take_early(&mut self, lease: LeaseId) -> Option<(RequestId, Instant)> {
+        self.early.remove(&lease)
+    }
+
+    /// Returns true if a request of this node has learned of an early claim in this lease.
+    pub(crate) fn knows_early_claim(&self, lease: LeaseId) -> bool {
+        self.early.contains_key(&lease)
+    }
+
     /// Returns from when the lease counts, if this node has written its current generation.
     pub(super) fn sent(&self, lease: &Lease) -> Option<Instant> {
         self.current(lease)?.sent
+    }
+
+    /// Returns true if the current generation comes from an early claim.
+    pub(super) fn was_early(&self, lease: &Lease) -> bool {
+        self.current(lease).is_some_and(|claim| claim.was_early)
     }
 
     /// Returns the time to live that a new claim needs for the earlier grants.

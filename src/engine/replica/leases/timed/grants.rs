@@ -154,7 +154,9 @@ impl TimedGrants {
         let Some((lease, record)) = found else { return request.decide(view, 0, now) };
 
         let action = request.decide(view, record.released, now);
-        if let TimedAction::Submit(Operation::Claim(claim), _) = &action {
+        if let TimedAction::ClaimEarly(Operation::Claim(claim))
+        | TimedAction::Submit(Operation::Claim(claim), _) = &action
+        {
             record.claimed = Some(claim.generation);
         }
         if let TimedAction::Grant(_, until) = action {

@@ -7,6 +7,8 @@
 //!
 //! - A grant follows a *claim*: a write that this daemon has sent after the request arrived, and
 //!   that has started the lease again for long enough, also for all earlier grants (`request.rs`).
+//!   A waiter's claim may reach the log early, and then takes effect at its turn
+//!   (`state/queue/early_claim.rs`). It still counts from when it was sent.
 //! - A release names the generation of a claim, so any later claim voids it. The daemon grants
 //!   nothing more under that generation (`grants.rs`).
 //! - So only the daemon of the newest claim can release. It first waits until each earlier daemon
@@ -33,6 +35,7 @@
 //! web1's `Lapse` would have freed the lock. And if web1 had restarted, and forgotten its grant, it
 //! would have read the owner, and sent `End` at Alice's exit or after that deadline (`ends/`).
 
+pub(crate) mod approach;
 pub(crate) mod claims;
 pub(crate) mod grants;
 pub(crate) mod remote;

@@ -2,6 +2,7 @@
 
 use quorumd_base::{Instant, LeaseId, NodeId, Span, Token, WallMillis, limits, mutant};
 
+use super::approach::Approach;
 use super::remote::{Leeway, SignOfLife};
 use super::{GRACE, Moment};
 use crate::replica::leases::promises::{covered_by, on_slowest_clock, reliable_part, ttl_covering};
@@ -75,6 +76,7 @@ pub struct TimedRequest {
     /// What is added to [`WRITE_ALLOWANCE`] after a write that took all of the granted time.
     extra_allowance: Span,
     renewal_due: Instant,
+    approach: Approach,
     /// The time from the arrival that the last claim keeps for earlier grants.
     kept: Span,
     /// A time that the agent has counted for this request, and when this node has learned of it.
@@ -85,6 +87,8 @@ pub struct TimedRequest {
 /// What to do next for a [`TimedRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TimedAction {
+    /// Begin to submit this claim of a waiter, ignore its outcome, and decide again.
+    ClaimEarly(Operation),
     /// Respond that the caller holds the lock until this long after it sent the request.
     Grant(Token, Span),
     /// Respond that the queue entry is gone.
@@ -99,7 +103,8 @@ pub enum TimedAction {
     Submit(Operation, Option<IdempotencyKey>),
     /// Respond that an operator has taken the lock over. The earlier grants stay valid.
     TakenOver(LeaseId),
-    /// Decide again when the entry with this token stops waiting, or at this time.
+    /// Decide again when the entry with this token stops waiting, or at this time. While the
+    /// request [is far back](TimedRequest::is_far_back), also when it comes near its turn.
     Wait(Token, Instant),
 }
 
@@ -148,6 +153,7 @@ impl TimedRequest {
             has_written: false,
             extra_allowance: Span::ZERO,
             renewal_due: arrived.instant + RENEW_WAITER_EVERY,
+            approach: Approach::default(),
             kept: Span::ZERO,
             counted_by_agent: (Span::ZERO, arrived),
             leeway: Leeway::default(),
@@ -164,10 +170,18 @@ impl TimedRequest {
         !matches!(self.purpose, Purpose::Acquire(..))
     }
 
+    /// Returns true if more than [`NEAR_WAITERS_MAX`](super::approach::NEAR_WAITERS_MAX) others
+    /// have waited before this request at its last decision.
+    pub fn is_far_back(&self) -> bool {
+        matches!(self.approach, Approach::Far(..))
+    }
+
     /// Takes the outcome of a submitted operation.
     pub fn applied(&mut self, outcome: &Outcome) {
         if let Outcome::Acquired { token, .. } = outcome {
-            self.token = Some(*token);
+            if self.token.replace(*token) != Some(*token) {
+                self.approach = Approach::default();
+            }
             self.has_written = true;
         }
     }
@@ -218,7 +232,7 @@ impl TimedRequest {
         }
         if machine.is_waiting(&self.queue, token) {
             self.reduce_to_offer();
-            return self.wait(lease.id, token, now.instant);
+            return self.wait(lease.id, token, machine, now);
         }
 
         let queue = self.queue.clone();
@@ -238,6 +252,8 @@ impl TimedRequest {
             && self.has_written
             && sent >= self.arrived.instant
             && lease.generation > released
+            // A new claim costs a write, while the time since this one would shorten the grant.
+            && !(view.claims.was_early(lease) && now.instant.since(sent) > WRITE_ALLOWANCE)
         {
             let is_admitted = |until: &Span| lease.admits(self.owner_until(*until).as_ref());
             match self.grant(lease, sent, now).filter(is_admitted) {
@@ -326,14 +342,28 @@ impl TimedRequest {
         }
     }
 
-    fn wait(&mut self, lease: LeaseId, token: Token, now: Instant) -> TimedAction {
+    fn wait(
+        &mut self,
+        lease: LeaseId,
+        token: Token,
+        machine: &StateMachine,
+        now: Moment,
+    ) -> TimedAction {
+        let ttl = ttl_for(self.length);
         if self.is_extension() {
             TimedAction::NotHeld
-        } else if now >= self.wait_ends {
+        } else if now.instant >= self.wait_ends {
             TimedAction::Refuse
-        } else if now >= self.renewal_due {
-            self.renewal_due = now + RENEW_WAITER_EVERY;
+        } else if now.instant >= self.renewal_due {
+            self.renewal_due = now.instant + RENEW_WAITER_EVERY;
             TimedAction::Renew(lease)
+        } else if machine.keeps_early_claim(ttl)
+            && self.approach.advance(machine.waiters_before(&self.queue, token), now.instant)
+        {
+            let (queue, owner) = (self.queue.clone(), self.claimant(ttl, machine, now));
+            let generation = Claim::NONE_YET;
+            let claim = Claim { queue, token, generation, ttl, owner, bounds: None };
+            TimedAction::ClaimEarly(Operation::Claim(claim))
         } else {
             TimedAction::Wait(token, self.wait_ends.min(self.renewal_due))
         }

@@ -1,5 +1,8 @@
 //! Tests timed locks on three replicas, with clocks that the test advances.
 
+#[path = "early_claim_test.rs"]
+mod early_claims;
+
 use std::collections::BTreeMap;
 
 use quorumd_base::{Instant, NodeId, Span, Token};
@@ -33,9 +36,12 @@ type Request = (NodeId, TimedRequest);
 
 impl Scene {
     fn new() -> Self {
-        let cluster = Cluster::with_leader().0;
+        Self::of(Cluster::with_leader().0, [HERE, THERE])
+    }
+
+    fn of(cluster: Cluster, nodes: [NodeId; 2]) -> Self {
         let daemon = |node| (node, TimedGrants::new(node, cluster.replicas[&node].status().boot));
-        Self { daemons: [HERE, THERE].map(daemon).into(), cluster, rate: 10, key: None }
+        Self { daemons: nodes.map(daemon).into(), cluster, rate: 10, key: None }
     }
 
     fn now(&self, node: NodeId) -> Moment {
@@ -56,6 +62,10 @@ impl Scene {
     fn submit(&mut self, node: NodeId, write: Operation, key: Option<IdempotencyKey>) -> Outcome {
         let ticket = self.cluster.submit_as(node, write, key, TIMEOUT);
         self.cluster.settle();
+        if self.cluster.answer(node, ticket).is_none() {
+            // The leader holds the write of a waiter back.
+            self.cluster.advance(Span::from_millis(10));
+        }
         self.cluster.answer(node, ticket).unwrap().clone().unwrap()
     }
 
@@ -86,6 +96,7 @@ impl Scene {
                 TimedAction::Submit(write, key) => {
                     request.1.applied(&self.submit(request.0, write, key))
                 }
+                TimedAction::ClaimEarly(claim) => _ = self.submit(request.0, claim, None),
                 TimedAction::Renew(lease) => {
                     self.cluster.keepalive(request.0, lease, TIMEOUT);
                     self.cluster.settle();
