@@ -34,7 +34,8 @@ impl Etcd {
     pub async fn start(program: &Path, directory: &Path) -> Result<Self> {
         fs::create_dir(directory)?;
         certificates(directory, &[IP])?;
-        let addresses = free_ports()?.map(|ports| ports.map(|port| SocketAddr::new(IP, port)));
+        let address = |port: &u16| SocketAddr::new(IP, *port);
+        let addresses = free_ports(3)?.map(|ports| Vec::from_iter(ports.iter().map(address)));
         let commands = [0, 1, 2].map(|node| {
             let mut command = command(program, directory, node, &addresses, "https");
             command.arg("--cert-file").arg(directory.join("peer.pem"));
@@ -44,7 +45,7 @@ impl Etcd {
         let servers = Servers::start(commands, directory)?;
 
         let mut channel =
-            retry(async || connect_to_follower(directory, addresses[0]).await).await?;
+            retry(async || connect_to_follower(directory, &addresses[0]).await).await?;
         let request = GrantRequest { ttl: 600, id: 0 };
         let granted: GrantResponse =
             channel.unary("/etcdserverpb.Lease/LeaseGrant", &request).await?;
@@ -60,14 +61,14 @@ impl Etcd {
     }
 }
 
-async fn connect_to_follower(directory: &Path, members: [SocketAddr; 3]) -> Result<Channel> {
+async fn connect_to_follower(directory: &Path, members: &[SocketAddr]) -> Result<Channel> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(&fs::read(directory.join("ca.pem"))?)?)?;
     let mut tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let connector = TlsConnector::from(Arc::new(tls));
 
-    for address in members {
+    for &address in members {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
         let mut channel =

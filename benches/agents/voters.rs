@@ -20,14 +20,16 @@ pub struct Voters {
     pub directory: PathBuf,
     pub hosts: Vec<Host>,
     /// Where each of `hosts` serves agents.
-    pub addresses: [String; 3],
+    pub addresses: Vec<String>,
 }
 
 impl Voters {
     /// The limits of the rule let one voter serve all `agents`.
     pub async fn start(program: &Path, directory: &Path, agents: usize) -> Result<Self> {
         // Outgoing connections come from 127.0.0.1, so none takes the port of a killed voter.
-        let [peers, addresses] = free_ports()?.map(|it| it.map(|port| format!("127.1.0.1:{port}")));
+        let address = |port: &u16| format!("127.1.0.1:{port}");
+        let [peers, addresses] =
+            free_ports(3)?.map(|ports| Vec::from_iter(ports.iter().map(address)));
         let secret = directory.join("cluster.secret");
         output(Command::new(program).arg("secret").arg(&secret))?;
         let mut create_token = Command::new(program);

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use crate::report::table;
 use crate::scenario::{LEASE_TTL, VALUE, leader};
 use crate::service::{Cluster, Session, Terms};
-use crate::site::{WITH_REMOTE_HOSTS, remote_host_of};
+use crate::site::{MEMBERS, remote_host_of};
 use crate::system::{Start, System, Turn};
 use crate::zones::delays::{Delays, Timing, count};
 
@@ -56,7 +56,7 @@ pub async fn measure<C: Cluster>(
     start: Start<C>,
     runs: u32,
 ) -> Result<Vec<Passes>> {
-    let mut clusters = turn.start_all(start, PLACES.len(), WITH_REMOTE_HOSTS).await?;
+    let mut clusters = turn.start_all(start, PLACES.len(), 2 * MEMBERS).await?;
     let mut leaders = Vec::new();
     for running in &clusters {
         leaders.push(leader(&running.cluster).await?);
@@ -74,8 +74,12 @@ pub async fn measure<C: Cluster>(
                 let mut tasks = JoinSet::new();
                 for (place, (running, &leader)) in clusters.iter().zip(&leaders).enumerate() {
                     let follower = (leader + 1) % 3;
-                    let nodes =
-                        [leader, follower, remote_host_of(leader), remote_host_of(follower)];
+                    let nodes = [
+                        leader,
+                        follower,
+                        remote_host_of(leader, MEMBERS),
+                        remote_host_of(follower, MEMBERS),
+                    ];
                     let own = running.cluster.session(nodes[place]).await?;
                     let other = running.cluster.session(nodes[place]).await?;
                     let timed = timeout(OPERATION_TIMEOUT, operation.time(own, other));

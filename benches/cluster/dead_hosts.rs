@@ -55,7 +55,7 @@ pub async fn measure<C: Cluster>(
     phases: &[f64],
     takeovers: &mut Takeovers,
 ) -> Result<()> {
-    let hosts = if victim == Victim::Agent { remote_host_of(1) + 1 } else { MEMBERS };
+    let hosts = if victim == Victim::Agent { remote_host_of(1, MEMBERS) + 1 } else { MEMBERS };
     let clusters = turn.start_all(start, phases.len(), hosts).await?;
     // Stopping a cluster blocks, so none is dropped while others are timed.
     let clusters = Vec::from_iter(clusters.into_iter().map(Rc::new));
@@ -84,7 +84,7 @@ async fn round<C: Cluster>(
     let raft_leader = leader(cluster).await?;
     let [follower, other] = [1, 2].map(|offset| (raft_leader + offset) % MEMBERS);
     let (dying, surviving) = match victim {
-        Victim::Agent => (remote_host_of(0), remote_host_of(1)),
+        Victim::Agent => (remote_host_of(0, MEMBERS), remote_host_of(1, MEMBERS)),
         Victim::Follower => (follower, other),
         Victim::RaftLeader => (raft_leader, other),
     };

@@ -1,4 +1,4 @@
-//! Runs a cluster of three etcd processes with TLS between them, and uses its gRPC API.
+//! Runs a cluster of etcd processes with TLS between them, and uses its gRPC API.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::messages::{
     WatchResponse,
 };
 use crate::quorumd::Quorumd;
-use crate::servers::{Servers, free_ports};
+use crate::servers::Servers;
 use crate::service::{Address, Cluster, Session, Terms};
 use crate::site::{Endpoint, Site};
 
-/// A cluster of three etcd processes.
+/// A cluster of etcd processes.
 pub struct Etcd {
     /// Where the clients of each node connect.
     endpoints: Vec<Endpoint>,
@@ -30,10 +30,11 @@ impl Etcd {
     pub fn start(program: &Path, site: &Site) -> Result<Self> {
         let directory = site.directory();
         certificates(directory, &site.ips())?;
-        let addresses = free_ports()?.map(|ports| site.addresses(ports));
-        let commands = [0, 1, 2].map(|node| command(program, directory, node, &addresses, "http"));
+        let addresses = site.free_addresses()?;
+        let commands =
+            (0..site.members).map(|node| command(program, directory, node, &addresses, "http"));
         let servers = Servers::start(site.place(commands)?, directory)?;
-        Ok(Self { endpoints: site.endpoints(addresses[0]), servers })
+        Ok(Self { endpoints: site.endpoints(&addresses[0]), servers })
     }
 }
 
@@ -46,6 +47,10 @@ impl Cluster for Etcd {
 
     fn address(&self, node: usize) -> Result<Address> {
         Ok(Address::Etcd(self.endpoints[node].clone()))
+    }
+
+    fn members(&self) -> usize {
+        self.servers.pids().len()
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
@@ -76,6 +81,10 @@ impl Cluster for EtcdPorts {
 
     async fn session(&self, node: usize) -> Result<Client> {
         Client::connect(&Endpoint::loopback(self.0.etcd_port(node)?)).await
+    }
+
+    fn members(&self) -> usize {
+        self.0.members()
     }
 
     fn pids(&self) -> Result<Vec<u32>> {

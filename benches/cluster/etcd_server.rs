@@ -1,4 +1,4 @@
-//! Prepares the certificates and the command lines of three etcd processes.
+//! Prepares the certificates and the command lines of the etcd processes.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
@@ -18,7 +18,7 @@ pub fn command(
     program: &Path,
     directory: &Path,
     number: usize,
-    [clients, peers]: &[[SocketAddr; 3]; 2],
+    [clients, peers]: &[Vec<SocketAddr>; 2],
     scheme: &str,
 ) -> Command {
     let client = format!("{scheme}://{}", clients[number]);
@@ -46,7 +46,7 @@ pub fn command(
     command
 }
 
-/// Creates a CA, and one certificate for these addresses that all three members use.
+/// Creates a CA, and one certificate for these addresses that all members use.
 pub fn certificates(directory: &Path, ips: &[IpAddr]) -> Result<()> {
     let authority_key = KeyPair::generate()?;
     let mut authority = CertificateParams::new(Vec::new())?;

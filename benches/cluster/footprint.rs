@@ -103,7 +103,7 @@ impl Writes {
     async fn send<C: Cluster>(self, cluster: &C) -> Result<()> {
         let mut clients = JoinSet::new();
         for client in 0..self.clients {
-            let mut session = cluster.session(client % 3).await?;
+            let mut session = cluster.session(client % cluster.members()).await?;
             clients.spawn_local(async move {
                 let value = vec![b'v'; self.value_bytes];
                 for number in (client..self.rounds * self.keys).step_by(self.clients) {
@@ -124,8 +124,9 @@ async fn kill_and_restart<C: Cluster>(cluster: &mut C) -> Result<Duration> {
 }
 
 fn usage<C: Cluster>(cluster: &C, directory: &Path) -> Result<Usage> {
-    let nodes = (0..3).map(|node| allocated_bytes(&node_directory(directory, node)));
-    let disk_mb = nodes.sum::<io::Result<u64>>()? as f64 / 3e6;
+    let nodes =
+        (0..cluster.members()).map(|node| allocated_bytes(&node_directory(directory, node)));
+    let disk_mb = nodes.sum::<io::Result<u64>>()? as f64 / 1e6 / cluster.members() as f64;
     Ok(Usage { memory_mb: memory_per_node(cluster)?, disk_mb })
 }
 

@@ -1,4 +1,4 @@
-//! Measures a cluster of three daemons on this machine, with etcd, ZooKeeper, Redis and another
+//! Measures a cluster of daemons on this machine, with etcd, ZooKeeper, Redis and another
 //! build of quorumd for comparison.
 //!
 //! `docs/reference/benchmarks.md` explains how to run it, and `docs/internals/benchmark-methods.md`
@@ -57,7 +57,7 @@ use crate::machine::Sample;
 use crate::results::Results;
 use crate::rows::Row;
 use crate::scenario::Window;
-use crate::site::Sites;
+use crate::site::{MEMBERS, Sites};
 use crate::system::{System, Turn};
 use crate::zones::Overshoot;
 use crate::zones::delays::Delays;
@@ -81,12 +81,16 @@ enum Part {
     DeadHosts,
 }
 
-/// Measures a cluster of three daemons on this machine
+/// Measures a cluster of daemons on this machine
 #[derive(Parser)]
 struct Arguments {
     /// What is measured. All parts but the first need root, iproute2 and Linux 5.19
     #[arg(long, value_enum, default_value_t = Part::Loopback)]
     part: Part,
+    /// Number of servers of each cluster. Only the parts loopback and zones can have more than three
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    #[arg(value_parser = value_parser!(u8).range(3..=5))]
+    voters: u8,
     /// Round trip between two zones, an even number
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 2)]
     #[arg(value_parser = value_parser!(u64).range(..=200))]
@@ -287,6 +291,7 @@ impl Arguments {
         if self.only.is_empty() {
             return Ok(rows);
         }
+        rows.extend(rows::hand_overs());
         if self.part == Part::Loopback {
             rows.extend(rows::variants());
             let quiet_time = Duration::from_secs(self.quiet_time);
@@ -308,8 +313,11 @@ impl Arguments {
             round_trip.is_multiple_of(2),
             "--round-trip {round_trip} is odd, but each direction takes whole milliseconds"
         );
+        let members = usize::from(self.voters);
+        ensure!(self.has_rows() || members == MEMBERS, "--voters needs the part loopback or zones");
         fs::create_dir_all(&self.dir)?;
         Ok(Sites {
+            members,
             directory: std::path::absolute(&self.dir)?,
             delays: (self.part != Part::Loopback).then_some(Delays::millis(round_trip, self.fsync)),
             overshoot: if self.allow_busy { Overshoot::IsTolerated } else { Overshoot::Fails },

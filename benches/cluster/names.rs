@@ -26,7 +26,7 @@ pub async fn run<C: Cluster>(cluster: &C) -> Result<Vec<Tenth>> {
         let begin = Instant::now();
         let mut clients = JoinSet::new();
         for client in 0..CLIENTS {
-            let mut session = cluster.session(client % 3).await?;
+            let mut session = cluster.session(client % cluster.members()).await?;
             clients.spawn_local(async move {
                 let lease = session.grant(LEASE_TTL).await?;
                 for number in (first + client..first + NAMES / 10).step_by(CLIENTS) {

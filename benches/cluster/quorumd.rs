@@ -22,6 +22,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub struct Quorumd {
     program: PathBuf,
     directory: PathBuf,
+    members: usize,
     /// The process `quorumd dev`, which starts and stops the nodes.
     dev: Child,
 }
@@ -58,9 +59,9 @@ struct Granted {
 impl Quorumd {
     /// Starts a cluster in an empty directory.
     pub fn start(program: &Path, site: &Site) -> Result<Self> {
-        let directory = site.directory();
-        let dev = start_dev(program, directory)?;
-        Ok(Self { program: program.to_owned(), directory: directory.to_owned(), dev })
+        let (directory, members) = (site.directory(), site.members);
+        let dev = start_dev(program, directory, members)?;
+        Ok(Self { program: program.to_owned(), directory: directory.to_owned(), members, dev })
     }
 
     /// Returns the port of a node with the API of etcd.
@@ -87,9 +88,9 @@ impl Quorumd {
     }
 }
 
-fn start_dev(program: &Path, directory: &Path) -> Result<Child> {
+fn start_dev(program: &Path, directory: &Path, members: usize) -> Result<Child> {
     Command::new(program)
-        .args(["dev", "--voters", "3", "--dir"])
+        .args(["dev", "--voters", &members.to_string(), "--dir"])
         .arg(directory)
         .stdout(Stdio::null())
         .spawn()
@@ -107,6 +108,10 @@ impl Cluster for Quorumd {
         Ok(Address::Quorumd(self.socket(node)))
     }
 
+    fn members(&self) -> usize {
+        self.members
+    }
+
     fn pids(&self) -> Result<Vec<u32>> {
         Ok(self.nodes()?.iter().map(|node| node.pid).collect())
     }
@@ -118,7 +123,7 @@ impl Cluster for Quorumd {
 
     fn restart(&mut self) -> Result<()> {
         self.stop()?;
-        self.dev = start_dev(&self.program, &self.directory)?;
+        self.dev = start_dev(&self.program, &self.directory, self.members)?;
         Ok(())
     }
 }

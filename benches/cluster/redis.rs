@@ -46,6 +46,10 @@ impl Cluster for Redis {
         Ok(Client { socket, has_queued: false })
     }
 
+    fn members(&self) -> usize {
+        1
+    }
+
     fn pids(&self) -> Result<Vec<u32>> {
         Ok(self.servers.pids())
     }

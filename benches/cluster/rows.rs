@@ -105,7 +105,7 @@ pub fn zones() -> Vec<Row> {
 
 /// Returns variants of the default rows, which are measured only if `--only` selects them.
 pub fn variants() -> Vec<Row> {
-    let mut rows = vec![
+    vec![
         row("put, 64 clients at the leader: rate", Load(Put, 64, Leader), Rate),
         row("put, 64 clients at a follower: rate", Load(Put, 64, Follower), Rate),
         row("put, 256 clients at the leader: rate", Load(Put, 256, Leader), Rate),
@@ -126,14 +126,17 @@ pub fn variants() -> Vec<Row> {
         Row::new("a million lock names, last tenth: rate", Figure::NamesRate(9)),
         Row::new("a million lock names, after half of them: memory", Figure::NamesMemory(4)),
         Row::new("a million lock names, after all: memory", Figure::NamesMemory(9)),
-    ];
+    ]
+}
+
+/// Returns further rows about one contended lock, which are measured only if `--only` selects them.
+pub fn hand_overs() -> Vec<Row> {
     // Behind holds of 600 ms, the last of 300 contenders would wait for three minutes.
     let contended = [(2, 0), (2, 20), (2, 600), (8, 0), (8, 20), (8, 600), (300, 0), (300, 20)];
-    rows.extend(contended.map(|(contenders, hold)| {
+    Vec::from(contended.map(|(contenders, hold)| {
         let name = format!("hand-over among {contenders}, holds of {hold} ms: p50");
         row(&name, OneLock(contenders, Duration::from_millis(hold), Voters), P50)
-    }));
-    rows
+    }))
 }
 
 /// Returns the rows about memory and disk space, which are measured only if `--only` selects them.

@@ -61,7 +61,7 @@ const NUDGE_EVERY: Duration = Duration::from_secs(5);
 /// The work that a cluster does while it is measured.
 ///
 /// Scenarios share one cluster and run in the order of this enum: the first needs an unused
-/// cluster, and the last leaves only two nodes.
+/// cluster, and the last kills a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scenario {
     /// No client is connected.
@@ -190,7 +190,8 @@ pub async fn warm_up<C: Cluster>(cluster: &C, directory: &Path, time: Duration) 
 
 /// Returns the resident memory of a node, on average, in megabytes.
 pub fn memory_per_node<C: Cluster>(cluster: &C) -> Result<f64> {
-    Ok(cluster.pids()?.into_iter().map(resident_mb).sum::<Result<f64>>()? / 3.0)
+    let all = cluster.pids()?.into_iter().map(resident_mb).sum::<Result<f64>>()?;
+    Ok(all / cluster.members() as f64)
 }
 
 impl Scenario {
@@ -238,7 +239,7 @@ impl Scenario {
         leader: usize,
         times: &Times,
     ) -> Result<JoinSet<Result<()>>> {
-        let mut clients = JoinSet::new();
+        let (mut clients, members) = (JoinSet::new(), cluster.members());
         match self {
             Self::Idle | Self::HolderKilled(_) | Self::LeaderKilled => {}
             Self::Keepalives => {
@@ -248,7 +249,7 @@ impl Scenario {
             }
             Self::Load(work, count, place) => {
                 for client in 0..count {
-                    let session = cluster.session(place.node(leader, client)).await?;
+                    let session = cluster.session(place.node(members, leader, client)).await?;
                     let keys = (client..).step_by(count);
                     clients.spawn_local(repeat(session, work, keys, times.clone()));
                 }
@@ -258,7 +259,7 @@ impl Scenario {
                 let name = format!("bench-one-{waiters}-{}-{place:?}", hold.as_millis());
                 let released = Rc::new(Cell::new(Instant::now()));
                 for waiter in 0..waiters {
-                    let session = cluster.session(place.node(leader, waiter)).await?;
+                    let session = cluster.session(place.node(members, leader, waiter)).await?;
                     let turns =
                         pass_on(session, name.clone(), hold, released.clone(), times.clone());
                     clients.spawn_local(turns);
@@ -267,11 +268,11 @@ impl Scenario {
             Self::Watch(watchers, place) => {
                 // A single watcher is at one follower and the writer at the other, which is the
                 // longest path.
-                let mut writer = cluster.session((leader + 2) % 3).await?;
+                let mut writer = cluster.session((leader + 2) % members).await?;
                 writer.put(WATCHED, &VALUE).await?;
                 let delivered = Rc::new(Semaphore::new(0));
                 for watcher in 0..watchers {
-                    let mut session = cluster.session(place.node(leader, watcher)).await?;
+                    let mut session = cluster.session(place.node(members, leader, watcher)).await?;
                     // The node must have the key before the watch begins.
                     session.get(WATCHED).await?;
                     session.watch(WATCHED).await?;
@@ -282,13 +283,13 @@ impl Scenario {
                 clients.spawn_local(writes.repeat(writer, delivered, count, times.clone()));
             }
             Self::Poll(pollers) => {
-                let mut writer = cluster.session((leader + 2) % 3).await?;
+                let mut writer = cluster.session((leader + 2) % members).await?;
                 for number in 0..POLLED_KEYS {
                     writer.put(&format!("{POLLED}{number}"), &VALUE).await?;
                 }
                 let delivered = Rc::new(Semaphore::new(0));
                 for poller in 0..pollers {
-                    let mut session = cluster.session(poller % 3).await?;
+                    let mut session = cluster.session(poller % members).await?;
                     session.poll(POLLED).await?;
                     clients.spawn_local(count_polls(session, delivered.clone()));
                 }
@@ -303,13 +304,13 @@ impl Scenario {
 
 impl Place {
     /// Returns the node that a client uses.
-    fn node(self, leader: usize, client: usize) -> usize {
+    fn node(self, members: usize, leader: usize, client: usize) -> usize {
         match self {
-            Self::Follower => (leader + 1) % 3,
+            Self::Follower => (leader + 1) % members,
             Self::Leader => leader,
-            Self::Voters => client % 3,
-            Self::Agent => remote_host_of(Self::Follower.node(leader, client)),
-            Self::Agents => remote_host_of(client % 3),
+            Self::Voters => client % members,
+            Self::Agent => remote_host_of((leader + 1) % members, members),
+            Self::Agents => remote_host_of(client % members, members),
         }
     }
 }
@@ -319,7 +320,7 @@ impl Place {
 async fn nudge<C: Cluster>(cluster: &C) -> Infallible {
     loop {
         sleep(NUDGE_EVERY).await;
-        for node in 0..3 {
+        for node in 0..cluster.members() {
             // A server that is down fails the clients too.
             let _ = cluster.session(node).await;
         }
@@ -351,7 +352,8 @@ async fn measure<C: Cluster>(
 async fn kill_leader<C: Cluster>(cluster: &C, directory: &Path, leader: usize) -> Result<Measured> {
     let idle = measure(cluster, directory, &Times::default(), IDLE_TIME).await?;
     kill(cluster.pids()?[leader])?;
-    let took = first_write(cluster, &[(leader + 1) % 3, (leader + 2) % 3]).await?;
+    let others = Vec::from_iter((0..cluster.members()).filter(|node| *node != leader));
+    let took = first_write(cluster, &others).await?;
     Ok(Measured { times: sorted_millis(vec![took]), ..idle })
 }
 
@@ -368,7 +370,7 @@ fn sorted_millis(mut times: Vec<Duration>) -> Vec<f64> {
 
 /// Returns the node that leads the cluster.
 pub async fn leader<C: Cluster>(cluster: &C) -> Result<usize> {
-    for voter in 0..3 {
+    for voter in 0..cluster.members() {
         if cluster.session(voter).await?.leads().await? {
             return Ok(voter);
         }
@@ -499,7 +501,7 @@ impl Writes {
 async fn grant_leases<C: Cluster>(cluster: &C) -> Result<Vec<(C::Session, Vec<String>)>> {
     let mut keepers = JoinSet::new();
     for keeper in 0..KEEPERS {
-        let mut session = cluster.session(keeper % 3).await?;
+        let mut session = cluster.session(keeper % cluster.members()).await?;
         keepers.spawn_local(async move {
             let mut leases = Vec::new();
             for _ in (keeper..LEASES).step_by(KEEPERS) {

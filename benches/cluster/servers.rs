@@ -79,11 +79,11 @@ pub fn output(command: &mut Command) -> Result<String> {
 }
 
 /// Returns `N` groups of unused loopback ports. Each group has one port for each server.
-pub fn free_ports<const N: usize>() -> Result<[[u16; 3]; N]> {
+pub fn free_ports<const N: usize>(servers: usize) -> Result<[Vec<u16>; N]> {
     // The listeners stay open until all ports are chosen, so that the ports differ.
     let mut listeners = Vec::new();
-    let mut ports = [[0; 3]; N];
-    for port in ports.as_flattened_mut() {
+    let mut ports = std::array::from_fn(|_| vec![0; servers]);
+    for port in ports.iter_mut().flatten() {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         *port = listener.local_addr()?.port();
         listeners.push(listener);

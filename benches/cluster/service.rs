@@ -26,7 +26,7 @@ pub struct Terms {
     pub ttl: Option<Duration>,
 }
 
-/// A running cluster of three nodes. All processes end when it is dropped.
+/// A running cluster. All processes end when it is dropped.
 pub trait Cluster: 'static {
     /// A client with its own connection.
     type Session: Session + 'static;
@@ -37,6 +37,9 @@ pub trait Cluster: 'static {
     fn address(&self, _node: usize) -> Result<Address> {
         bail!("this system has no clients in other processes")
     }
+    /// Returns the number of servers that replicate.
+    fn members(&self) -> usize;
+
     /// Returns the process ids of the members. Fails until all nodes are ready.
     fn pids(&self) -> Result<Vec<u32>>;
     /// Fails if a process of the cluster has ended.

@@ -1,7 +1,8 @@
-//! Runs quorumd in zones as in production: three voters from one secret, and an agent on each
+//! Runs quorumd in zones as in production: voters from one secret, and an agent on each
 //! further host.
 
 use std::fs;
+use std::iter::repeat;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -11,7 +12,7 @@ use serde_json::json;
 use crate::quorumd::Client;
 use crate::servers::{Servers, node_directory, node_name, output};
 use crate::service::{Address, Cluster};
-use crate::site::{MEMBERS, Site};
+use crate::site::Site;
 
 /// Each host has its own network namespace, so no port is taken.
 const PEER_PORT: u16 = 7400;
@@ -19,6 +20,7 @@ const AGENT_PORT: u16 = 7403;
 
 /// The sidecars of all nodes.
 pub struct Sidecars {
+    members: usize,
     sockets: Vec<PathBuf>,
     servers: Servers,
 }
@@ -28,7 +30,8 @@ impl Sidecars {
     pub fn start(program: &Path, site: &Site) -> Result<Self> {
         let directory = site.directory();
         let (secret, token) = (directory.join("cluster.secret"), directory.join("agent.token"));
-        let for_agents = site.addresses([AGENT_PORT; MEMBERS]).map(|address| address.to_string());
+        let for_agents = site.addresses(repeat(AGENT_PORT));
+        let for_agents = Vec::from_iter(for_agents.iter().map(ToString::to_string));
         output(Command::new(program).arg("secret").arg(&secret))?;
         let mut create_token = Command::new(program);
         create_token.arg("agent-token").arg(&token).arg("--secret-file").arg(&secret);
@@ -37,7 +40,7 @@ impl Sidecars {
             "keys": [key], "read": "*", "write": "*", "lock": "*", "campaign": "*",
             "max_rate": 50_000,
         });
-        let peers = site.addresses([PEER_PORT; MEMBERS]).into_iter().enumerate();
+        let peers = site.addresses(repeat(PEER_PORT)).into_iter().enumerate();
         let voters = Vec::from_iter(peers.map(|(node, it)| format!("{}={it}", node_name(node))));
 
         let (mut sockets, mut commands) = (Vec::new(), Vec::new());
@@ -46,7 +49,7 @@ impl Sidecars {
             fs::create_dir(&home)?;
             let socket = home.join("quorumd.sock");
             let mut command = Command::new(program);
-            if node < MEMBERS {
+            if node < site.members {
                 let settings = json!({
                     "name": node_name(node), "data_dir": home.join("data"),
                     "socket": { "path": socket }, "voters": voters, "secret_file": secret,
@@ -57,13 +60,14 @@ impl Sidecars {
                 command.arg("run").arg("--config").arg(home.join("quorumd.yaml"));
             } else {
                 command.args(["agent", "--name", &node_name(node)]);
-                command.args(["--members", &for_agents[node % MEMBERS]]);
+                command.args(["--members", &for_agents[node % site.members]]);
                 command.arg("--token-file").arg(&token).arg("--socket").arg(&socket);
             }
             sockets.push(socket);
             commands.push(command);
         }
-        Ok(Self { sockets, servers: Servers::start(site.place(commands)?, directory)? })
+        let servers = Servers::start(site.place(commands)?, directory)?;
+        Ok(Self { members: site.members, sockets, servers })
     }
 }
 
@@ -78,8 +82,12 @@ impl Cluster for Sidecars {
         Ok(Address::Quorumd(self.sockets[node].clone()))
     }
 
+    fn members(&self) -> usize {
+        self.members
+    }
+
     fn pids(&self) -> Result<Vec<u32>> {
-        Ok(self.servers.pids()[..MEMBERS].to_vec())
+        Ok(self.servers.pids()[..self.members].to_vec())
     }
 
     fn require_running(&self) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Says where the servers and clients of one cluster run: on the loopback interface, or in zones.
 //!
-//! Nodes 0 to 2 are the members. In zones, further nodes are hosts without a member. Each of them
+//! The first nodes are the members. In zones, further nodes are hosts without a member. Each of them
 //! uses one member over the network: through an agent for quorumd, and directly for its peers.
 
 use std::cell::RefCell;
@@ -13,18 +13,19 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::net::{TcpSocket, TcpStream};
 
+use crate::servers::free_ports;
 use crate::zones::delays::Delays;
 use crate::zones::host::within;
 use crate::zones::{Overshoot, Zones};
 
+/// The number of members, except where `--voters` applies.
 pub const MEMBERS: usize = 3;
-/// Number of hosts if each member has a remote host.
-pub const WITH_REMOTE_HOSTS: usize = 2 * MEMBERS;
 
 /// Creates the sites of a benchmark.
 pub struct Sites {
     /// The directory in which each site gets its own.
     pub directory: PathBuf,
+    pub members: usize,
     /// The delays of new sites, or `None` for the loopback interface and the real disk.
     pub delays: Option<Delays>,
     pub overshoot: Overshoot,
@@ -34,6 +35,7 @@ pub struct Sites {
 
 /// The hosts and the empty directory for one cluster.
 pub struct Site {
+    pub members: usize,
     zones: Option<Zones>,
     overshoot: Overshoot,
     directory: TempDir,
@@ -47,15 +49,16 @@ pub struct Endpoint {
 }
 
 /// Returns the node without a member that uses this member.
-pub fn remote_host_of(member: usize) -> usize {
-    MEMBERS + member
+pub fn remote_host_of(member: usize, members: usize) -> usize {
+    members + member
 }
 
 impl Sites {
     /// Creates a site, and verifies its delays. Only zones have a number of hosts.
     pub fn create(&self, hosts: usize) -> Result<Site> {
         let directory = tempfile::Builder::new().prefix("bench-").tempdir_in(&self.directory)?;
-        let mut site = Site { zones: None, overshoot: self.overshoot, directory };
+        let Self { members, overshoot, .. } = *self;
+        let mut site = Site { members, zones: None, overshoot, directory };
         if let Some(delays) = self.delays {
             site.zones = Some(Zones::new(hosts)?);
             self.measured.borrow_mut().push(site.set_delays(delays)?);
@@ -79,7 +82,7 @@ impl Site {
     }
 
     pub fn nodes(&self) -> usize {
-        self.zones.as_ref().map_or(MEMBERS, |zones| zones.hosts.len())
+        self.zones.as_ref().map_or(self.members, |zones| zones.hosts.len())
     }
 
     /// Changes the delays of all hosts, and returns the median of what they have then measured.
@@ -102,22 +105,28 @@ impl Site {
     }
 
     /// Returns the address of each member with its port.
-    pub fn addresses(&self, ports: [u16; MEMBERS]) -> [SocketAddr; MEMBERS] {
-        std::array::from_fn(|member| SocketAddr::new(self.ips()[member], ports[member]))
+    pub fn addresses(&self, ports: impl IntoIterator<Item = u16>) -> Vec<SocketAddr> {
+        self.ips().into_iter().zip(ports).map(SocketAddr::from).collect()
     }
 
-    pub fn ips(&self) -> [IpAddr; MEMBERS] {
-        std::array::from_fn(|member| match &self.zones {
+    /// Returns `N` groups of addresses, each with an unused port for each member.
+    pub fn free_addresses<const N: usize>(&self) -> Result<[Vec<SocketAddr>; N]> {
+        Ok(free_ports(self.members)?.map(|ports| self.addresses(ports)))
+    }
+
+    pub fn ips(&self) -> Vec<IpAddr> {
+        let ip = |member: usize| match &self.zones {
             Some(zones) => zones.hosts[member].ip,
             None => Ipv4Addr::LOCALHOST.into(),
-        })
+        };
+        (0..self.members).map(ip).collect()
     }
 
     /// Returns, for each node, how its clients reach their member.
-    pub fn endpoints(&self, members: [SocketAddr; MEMBERS]) -> Vec<Endpoint> {
+    pub fn endpoints(&self, members: &[SocketAddr]) -> Vec<Endpoint> {
         let endpoint = |node: usize| Endpoint {
             namespace: self.zones.as_ref().map(|zones| zones.hosts[node].namespace()),
-            address: members[node % MEMBERS],
+            address: members[node % self.members],
         };
         (0..self.nodes()).map(endpoint).collect()
     }

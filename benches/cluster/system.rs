@@ -17,7 +17,7 @@ use crate::rows::{Figure, Row};
 use crate::scenario::{Measured, Place, Scenario, Window, Work, wait_until_ready, warm_up};
 use crate::service::Cluster;
 use crate::sidecars::Sidecars;
-use crate::site::{Site, Sites, WITH_REMOTE_HOSTS};
+use crate::site::{Site, Sites};
 use crate::zookeeper::ZooKeeper;
 
 /// A system that has a column in the table.
@@ -221,7 +221,11 @@ impl Turn<'_> {
     }
 
     async fn start<C: Cluster>(&self, start: Start<C>) -> Result<Running<C>> {
-        self.start_all(start, 1, WITH_REMOTE_HOSTS).await?.pop().context("no cluster has started")
+        // Each member has a remote host.
+        self.start_all(start, 1, 2 * self.sites.members)
+            .await?
+            .pop()
+            .context("no cluster has started")
     }
 
     /// Starts several clusters at once, and waits until all are ready.

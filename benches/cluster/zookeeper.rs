@@ -1,4 +1,4 @@
-//! Runs a cluster of three ZooKeeper servers without TLS, and uses it with the standard recipes.
+//! Runs a cluster of ZooKeeper servers without TLS, and uses it with the standard recipes.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -11,13 +11,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::jute::{Connection, Mode, Request, Response, take_string, take_strings};
 use crate::scenario::LEASE_TTL;
-use crate::servers::{Servers, free_ports, node_directory};
+use crate::servers::{Servers, node_directory};
 use crate::service::{Address, Cluster, Session};
 use crate::site::{Endpoint, Site};
 
 const MAIN_CLASS: &str = "org.apache.zookeeper.server.quorum.QuorumPeerMain";
 
-/// A cluster of three ZooKeeper servers.
+/// A cluster of ZooKeeper servers.
 pub struct ZooKeeper {
     /// Where the clients of each node connect.
     endpoints: Vec<Endpoint>,
@@ -29,7 +29,7 @@ impl ZooKeeper {
     /// ZooKeeper needs, as in Debian's package.
     pub fn start(jar: &Path, site: &Site) -> Result<Self> {
         let directory = site.directory();
-        let addresses = free_ports()?.map(|ports| site.addresses(ports));
+        let addresses = site.free_addresses()?;
         let command = |node: usize| {
             let home = node_directory(directory, node);
             fs::create_dir(&home)?;
@@ -39,9 +39,9 @@ impl ZooKeeper {
             command.arg("-cp").arg(jar).arg(MAIN_CLASS).arg(home.join("zoo.cfg"));
             anyhow::Ok(command)
         };
-        let servers =
-            Servers::start(site.place([command(0)?, command(1)?, command(2)?])?, directory)?;
-        Ok(Self { endpoints: site.endpoints(addresses[0]), servers })
+        let commands = (0..site.members).map(command).collect::<Result<Vec<_>>>()?;
+        let servers = Servers::start(site.place(commands)?, directory)?;
+        Ok(Self { endpoints: site.endpoints(&addresses[0]), servers })
     }
 }
 
@@ -52,7 +52,7 @@ impl ZooKeeper {
 fn configuration(
     home: &Path,
     node: usize,
-    [clients, peers, elections]: &[[SocketAddr; 3]; 3],
+    [clients, peers, elections]: &[Vec<SocketAddr>; 3],
 ) -> String {
     let server = |n: usize| format!("server.{}={}:{}\n", n + 1, peers[n], elections[n].port());
     format!(
@@ -70,7 +70,7 @@ fn configuration(
         clients[node].ip(),
         clients[node].port(),
         LEASE_TTL.as_millis(),
-        [0, 1, 2].map(server).concat(),
+        String::from_iter((0..peers.len()).map(server)),
     )
 }
 
@@ -83,6 +83,10 @@ impl Cluster for ZooKeeper {
 
     fn address(&self, node: usize) -> Result<Address> {
         Ok(Address::ZooKeeper(self.endpoints[node].clone()))
+    }
+
+    fn members(&self) -> usize {
+        self.servers.pids().len()
     }
 
     fn pids(&self) -> Result<Vec<u32>> {
