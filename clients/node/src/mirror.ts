@@ -193,8 +193,9 @@ export class Mirror implements AsyncIterable<MirrorState> {
     } else if (message.type === 'synced' && !position) {
       this.#installSnapshot(integer(message, 'revision'), integer(message, 'epoch'));
     } else if (position) {
-      if (this.stale) throw new Broken('the watch has resumed too late');
-      this.#unconfirmedFrom = now() + SILENCE_MAX;
+      const time = now();
+      if (time >= this.#staleAt()) throw new Broken('the watch has resumed too late');
+      this.#unconfirmedFrom = time + SILENCE_MAX;
       if (message.type !== 'changes' && message.type !== 'progress') return;
 
       const revision = integer(message, 'revision');
