@@ -17,7 +17,9 @@ use super::clock::BootInstant;
 use super::connection::Lines;
 use super::error::Error;
 use super::fence::Fence;
-use super::messages::{Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, Remark, RevokeAnswer};
+use super::messages::{
+    Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, Remark, RevokeAnswer, TxnRequest,
+};
 use super::own_lease::{LEAVE_WITHIN, Lease, LeaseKind, OwnLease};
 
 /// The reasons for a loss that the client detects after requesting its queue entry again.
@@ -230,9 +232,11 @@ impl Hold {
         if self.lease.ends_with_entry {
             return None;
         }
-        let view = timeout(LEAVE_WITHIN, self.client.lock_view(self.name())).await.ok()?.ok()?;
-        let holds = view.holders.iter().any(|holder| holder.token == self.token());
-        (!holds).then(|| Loss::Reported { reason: "the place was released".to_owned() })
+        // An empty transaction only checks the fence, and needs no log entry.
+        let (client, nothing) = (self.client.with_fence(self.fence()), TxnRequest::default());
+        let checked = timeout(LEAVE_WITHIN, client.txn(&nothing, &WriteOptions::default())).await;
+        let is_refused = checked.ok()?.err()?.code() == Some(Code::LockNotHeld);
+        is_refused.then(|| Loss::Reported { reason: "the place was released".to_owned() })
     }
 
     /// Releases the lock after its work. Returns a loss that comes to light meanwhile. After any

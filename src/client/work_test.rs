@@ -31,7 +31,7 @@ fn locking(mut refusals: Vec<Reply>, valid_for_ms: u64, release: fn() -> Reply) 
     ScriptedDaemon::start(move |seen| match (&*seen.method, &*seen.target) {
         ("POST", "/v1/leases") => lease_granted(),
         ("POST", "/v1/leases/a1/keepalive") => keepalive(),
-        ("POST", _) => entry(),
+        ("POST", "/v1/locks/l") => entry(),
         ("DELETE", _) => release(),
         _ => Reply::Silence,
     })
@@ -39,7 +39,8 @@ fn locking(mut refusals: Vec<Reply>, valid_for_ms: u64, release: fn() -> Reply) 
 
 /// Returns the requests that a real daemon would commit.
 fn writes(daemon: &ScriptedDaemon) -> Vec<Seen> {
-    let is_write = |seen: &Seen| seen.method != "GET" && !seen.target.ends_with("/keepalive");
+    let is_read = |seen: &Seen| seen.method == "GET" || seen.target.starts_with("/v1/txn");
+    let is_write = |seen: &Seen| !is_read(seen) && !seen.target.ends_with("/keepalive");
     daemon.seen().into_iter().filter(is_write).collect()
 }
 

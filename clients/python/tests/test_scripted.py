@@ -10,6 +10,7 @@ import random
 import re
 import socket
 import sys
+import threading
 import time
 import tracemalloc
 import unittest
@@ -149,12 +150,13 @@ class Scripted(unittest.TestCase):
         client = self.client(lease, stream(held, held, lost), lease, document())
         paused: list[Callable[[], Coroutine[Any, Any, None]]] = []
 
-        async def resume_and_respond(*_: object) -> None:
-            await paused.pop()()
+        async def respond(*_: object) -> None:
+            # The follower's thread gets a processor only after the revocation.
+            threading.Timer(0.05, in_thread, [paused.pop()]).start()
 
         with mock.patch("quorumd._follower.in_thread", paused.append):
             hold = client.lock("a", ttl=600)
-        revocation = mock.patch("quorumd._own_lease.OwnLease._delete", resume_and_respond)
+        revocation = mock.patch("quorumd._own_lease.OwnLease._delete", respond)
         with revocation, self.assertRaisesRegex(quorumd.HoldLost, "released"), hold:
             pass
 

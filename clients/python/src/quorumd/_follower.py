@@ -109,11 +109,25 @@ class Standing(Validity):
     def __init__(self, lease: OwnLease, valid_until: float, grace: float) -> None:
         super().__init__(valid_until, grace)
         self.lease = lease
-        self.unread_loss: Loss | None = None
-        """A release by others. It counts even if it is read after this program's own."""
+        self.release_by_others: Loss | None = None
+        """It counts even if it is read after this program's own release."""
+        self._is_followed = True
 
     def is_inherited(self) -> bool:
         return self.lease.is_inherited
+
+    def note_all_read(self) -> None:
+        with self._mutex:
+            self._is_followed = False
+            for listener in list(self._listeners):
+                listener()
+
+    async def until_all_read(self, deadline: float) -> None:
+        """Waits until the follower has read the last message about the queue entry."""
+        wakeup = Wakeup()
+        with self.listening(wakeup.wake):
+            while self._is_followed and now() < deadline:
+                await wakeup.wait(deadline)
 
 
 def _lost(state: HoldState, loss: Loss) -> HoldState:
@@ -136,7 +150,6 @@ class Follower:
         self._confirm_at = now() + self._lease.confirm_every if call else 0.0
         self._reported_risk: str | None = None
         self._open_confirmations: set[object] = set()
-        self._is_place_gone = False
 
     def start(self) -> None:
         self._lease.stop_renewer()
@@ -151,6 +164,7 @@ class Follower:
         finally:
             self._standing.lose(EXPIRED)
             await self._read_buffered()
+            self._standing.note_all_read()
             self._disconnect()
             await self._end_lease()
 
@@ -164,7 +178,7 @@ class Follower:
         """The daemon would renew a bound lease forever, and its keys must end with the lock."""
         if self._lease.outlives_process or self._standing.state().loss is RELEASED:
             return
-        if not self._is_place_gone:
+        if not self._standing.release_by_others:
             # The program has counted on this time, and needs its grace even if it was paused.
             end = max(self._standing.latest_deadline, now() + self._standing.grace)
             while now() < end and not self._lease.has_ended:
@@ -242,14 +256,14 @@ class Follower:
                 self._confirm_at = 0.0
         elif state == "lost":
             # A restarted daemon can give up before the deadline that its predecessor has reported.
-            self._is_place_gone = message.get("reason") == _PLACE_RELEASED
             loss = Loss(kind="reported", reason=message.get("reason", ""))
-            self._standing.unread_loss = loss if self._is_place_gone else None
+            if loss.reason == _PLACE_RELEASED:
+                self._standing.release_by_others = loss
             self._standing.lose(loss)
         elif state in (*HOLDING, "waiting"):
-            self._is_place_gone = True
             reason = "the place was released while the daemon did not answer"
-            self._standing.lose(Loss(kind="reported", reason=reason))
+            self._standing.release_by_others = loss = Loss(kind="reported", reason=reason)
+            self._standing.lose(loss)
 
     def _disconnect(self) -> None:
         if self._lines:

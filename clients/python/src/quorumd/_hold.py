@@ -205,7 +205,11 @@ class AsyncHold(BaseHold, AsyncOwner):
         """Releases the lock at the end of a block. If the lock was already lost, returns how."""
         was_held, had_ended = not self.state().loss, False
         try:
+            give_up = now() + LEAVE_WITHIN
             await self._release(LEAVE_WITHIN, retry_for=0)
+            if was_held:
+                # The revocation ends the stream, in which a loss may still be unread.
+                await self._standing.until_all_read(give_up)
         except LeaseNotFound:
             had_ended = was_held
         except Error:
@@ -214,7 +218,7 @@ class AsyncHold(BaseHold, AsyncOwner):
             return loss
         if had_ended:
             return LEASE_ENDED
-        return self._standing.unread_loss if was_held else None
+        return self._standing.release_by_others if was_held else None
 
     async def __aenter__(self) -> Self:
         if self._block:
