@@ -87,7 +87,7 @@ struct Arguments {
     /// What is measured. All parts but the first need root, iproute2 and Linux 5.19
     #[arg(long, value_enum, default_value_t = Part::Loopback)]
     part: Part,
-    /// Number of servers of each cluster. Only the parts loopback and zones can have more than three
+    /// Number of servers of each cluster, for the parts loopback and zones
     #[arg(long, value_name = "N", default_value_t = 3)]
     #[arg(value_parser = value_parser!(u8).range(3..=5))]
     voters: u8,

@@ -1,7 +1,7 @@
 //! Says where the servers and clients of one cluster run: on the loopback interface, or in zones.
 //!
-//! The first nodes are the members. In zones, further nodes are hosts without a member. Each of them
-//! uses one member over the network: through an agent for quorumd, and directly for its peers.
+//! The first nodes are the members. In zones, further nodes are hosts without a member. Each of
+//! them uses one member over the network: through an agent for quorumd, and directly for its peers.
 
 use std::cell::RefCell;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
