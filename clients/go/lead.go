@@ -83,8 +83,11 @@ type step struct {
 }
 
 func (c *candidate) run(ctx context.Context, work Work) error {
-	resignation := c.departure()
+	var resignation *request
 	defer func() {
+		if resignation == nil {
+			resignation = c.departure()
+		}
 		_ = leave(func(ctx context.Context) error { return c.client.retry(ctx, resignation, nil) })
 	}()
 
@@ -102,7 +105,7 @@ func (c *candidate) run(ctx context.Context, work Work) error {
 		if loss == nil && err != nil && !errors.Is(err, ctx.Err()) {
 			return err
 		}
-		resignation = c.departure()
+		resignation = nil
 
 		switch {
 		case loss == nil && err != nil:
@@ -125,7 +128,7 @@ func (c *candidate) departure() *request {
 
 // campaign returns a step that is fresh enough to begin the work.
 func (c *candidate) campaign(ctx context.Context) (step, error) {
-	wasRefused := false
+	wasRefused, wasLate := false, false
 	for ctx.Err() == nil {
 		next := c.awaitTurn(ctx)
 		isRefused := errors.Is(next.err, ErrLockHeld)
@@ -135,7 +138,12 @@ func (c *candidate) campaign(ctx context.Context) (step, error) {
 		case next.err == nil && c.client.now()-next.sent < c.firstStepAgeMax():
 			c.client.reportIgnoredPID(next.PIDIgnored)
 			return next, nil
-		case next.err == nil, isRefused:
+		case next.err == nil && wasLate:
+			c.makeWay()
+			wasLate = false
+		case next.err == nil:
+			wasLate = true
+		case isRefused:
 		case isTransient(next.err):
 			// A wrong socket path must not look like a healthy standby.
 			c.report(next.err)
@@ -151,6 +159,15 @@ func (c *candidate) campaign(ctx context.Context) (step, error) {
 		wasRefused = isRefused && isEarly
 	}
 	return step{}, ctx.Err()
+}
+
+// makeWay leaves the queue. Steps that are always late would begin no work, but keep others out.
+func (c *candidate) makeWay() {
+	c.report(errors.New("its steps arrive too late to begin the work, so it lets others lead"))
+	departure := c.departure()
+	_ = leave(func(ctx context.Context) error { return c.client.send(ctx, departure, nil) })
+	// The DELETE may still arrive, and must not end a later step.
+	c.id = randomID()
 }
 
 // awaitTurn sends one waiting request.
@@ -203,9 +220,11 @@ func (c *candidate) lead(ctx context.Context, first step, work Work) (err, loss 
 	open, abort := context.WithCancel(context.Background())
 	defer abort()
 	renewing, ended := context.WithCancel(open)
+	// After a loss, the renewals can outlast a change of the id.
+	renewer := *c
 	go func() {
 		defer ended()
-		c.renew(open, hold, first.sent)
+		renewer.renew(open, hold, first.sent)
 	}()
 	defer func() {
 		// A renewal that arrived after the DELETE would join the queue again.

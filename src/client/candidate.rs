@@ -37,6 +37,10 @@ pub struct Candidate {
     has_left: bool,
     /// The task of the last [`Leadership`], which may still wait for a response.
     renewals: Option<JoinHandle<()>>,
+    /// Until when the program may count on an earlier step, or on the grace of a leadership.
+    relied_until: BootInstant,
+    /// True if the last first step of a leadership has arrived too late to begin the work.
+    was_late: bool,
 }
 
 /// A time during which nobody else leads. Only [`Candidate::leave`], a takeover with `--now`, and
@@ -69,6 +73,8 @@ impl Client {
             random_id: u128::from_le_bytes(random_bytes()),
             has_left: false,
             renewals: None,
+            relied_until: BootInstant::default(),
+            was_late: false,
         }
     }
 }
@@ -86,7 +92,9 @@ impl Candidate {
     /// even if this future is dropped. A new call begins the wait anew, so pin this future before a
     /// loop around `select!`.
     pub async fn step(&mut self, length: Duration, wait: Duration) -> Result<Option<Step>, Error> {
-        self.step_with(whole_millis(length), None, wait).await
+        let step = self.step_with(whole_millis(length), None, wait).await?;
+        self.relied_until = step.iter().map(|it| it.valid_until).fold(self.relied_until, Ord::max);
+        Ok(step)
     }
 
     async fn step_with(
@@ -167,22 +175,40 @@ impl Candidate {
         let give_up = BootInstant::now() + wait;
         let length = timing.length();
         let needed = length.saturating_sub(timing.first_step_age_max());
+        if self.renewals.is_some() {
+            self.relied_until = self.relied_until.max(BootInstant::now() + timing.grace);
+        }
         self.finish_renewals().await;
 
         let first = loop {
             match self.step_with(length, timing.ttl, give_up.remaining()).await? {
                 // A late response may leave no time to work.
                 Some(step) if step.remaining() > needed => break step,
-                _ if give_up.remaining().is_zero() => return Ok(None),
-                _ => {}
+                Some(_) => self.note_late_step().await,
+                None => {}
+            }
+            if give_up.remaining().is_zero() {
+                return Ok(None);
             }
         };
+        self.was_late = false;
 
         let request = self.step_request(length, timing.ttl);
         let (leadership, renewals) =
             Leadership::begin(self.client.clone(), request, first, timing, self.fence(&first));
         self.renewals = Some(renewals);
         Ok(Some(leadership))
+    }
+
+    /// Lets others lead after the second one in a row. Steps that are always late would begin no
+    /// work, but keep others out.
+    async fn note_late_step(&mut self) {
+        let is_second = std::mem::replace(&mut self.was_late, true);
+        if is_second && self.relied_until.remaining().is_zero() {
+            self.was_late = false;
+            // If this fails, the queue entry expires by itself.
+            let _ = self.hand_over().await;
+        }
     }
 
     /// Ends the current step and leaves the queue, so stop the work first. If this fails, the queue

@@ -35,8 +35,8 @@ export class Candidate {
   readonly #name: string;
   readonly #options: LeadOptions;
   readonly #timing: StepTiming;
-  readonly #id = randomUUID();
   readonly #step: Request;
+  #id = randomUUID();
   readonly #openRequests = new Set<Promise<unknown>>();
   #hasWarned = false;
 
@@ -47,13 +47,13 @@ export class Candidate {
     this.#options = options;
     this.#timing = stepTiming(options.grace, options.ttl);
     const times = {for: durationText(this.#timing.length), ttl: durationText(this.#timing.ttl)};
-    const query = {...times, id: this.#id, value: options.value, pid: daemon.pid};
+    const query = {...times, value: options.value, pid: daemon.pid};
     this.#step = {method: 'POST', path: `/v1/lead/${encode(name)}`, query};
   }
 
   async run(work: Work<unknown>): Promise<void> {
     const {signal, onLost = (error: HoldLost) => process.emitWarning(error)} = this.#options;
-    let leave: Request = {method: 'DELETE', path: this.#step.path, query: {id: this.#id}};
+    let resignation: Request | undefined;
     try {
       for (let grant = await this.#campaign(); grant; grant = await this.#campaign()) {
         try {
@@ -66,7 +66,7 @@ export class Candidate {
           } else if (!isCausedBy(signal, error)) {
             // This keeps the host in the list of services, so that operators miss it.
             const path = `/v1/elections/${encode(this.#name)}`;
-            leave = {method: 'DELETE', path, query: {token: grant.fence.token}};
+            resignation = {method: 'DELETE', path, query: {token: grant.fence.token}};
             throw error;
           }
         }
@@ -75,8 +75,20 @@ export class Candidate {
       // A request that arrived after the DELETE would join the queue again.
       await within(LEAVE_WITHIN, Promise.allSettled(this.#openRequests));
       // If this fails, the queue entry expires by itself.
-      await within(LEAVE_WITHIN, this.#daemon.once(leave));
+      await within(LEAVE_WITHIN, this.#daemon.once(resignation ?? this.#departure()));
     }
+  }
+
+  #departure(): Request {
+    return {method: 'DELETE', path: this.#step.path, query: {id: this.#id}};
+  }
+
+  /** Leaves the queue. Steps that are always late would begin no work, but keep others out. */
+  async #makeWay(): Promise<void> {
+    process.emitWarning(`the steps of ${this.#name} arrive too late, so others may lead`);
+    await within(LEAVE_WITHIN, this.#daemon.once(this.#departure()));
+    // The DELETE may still arrive, and must not end a later step.
+    this.#id = randomUUID();
   }
 
   /** Waits for this candidate's turn. Returns undefined once the caller's signal is aborted. */
@@ -84,6 +96,7 @@ export class Candidate {
     const {signal} = this.#options;
     const {length, grace, firstStepAgeMax} = this.#timing;
     let sent = -Infinity;
+    let lateSteps = 0;
     while (!signal?.aborted) {
       const sentBefore = sent;
       sent = now();
@@ -92,6 +105,7 @@ export class Candidate {
         if (token !== undefined && now() < sent + firstStepAgeMax) {
           return new Grant({kind: 'election', name: this.#name, token}, sent + length, grace);
         }
+        if (token !== undefined && ++lateSteps % 2 === 0) await this.#makeWay();
       } catch (error) {
         if (!(isTransient(error) || error instanceof LockHeld)) throw error;
         // A wrong socket path must not look like a healthy standby.
@@ -127,7 +141,7 @@ export class Candidate {
 
   /** Returns the token of a granted step. */
   async #request(request: Request): Promise<number> {
-    const response = this.#daemon.once(request);
+    const response = this.#daemon.once({...request, query: {...request.query, id: this.#id}});
     this.#openRequests.add(response);
     try {
       return integer(await response, 'token');

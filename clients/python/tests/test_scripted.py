@@ -10,11 +10,9 @@ import random
 import re
 import socket
 import sys
-import threading
 import time
 import tracemalloc
 import unittest
-from collections.abc import Callable, Coroutine
 from typing import Any
 from unittest import mock
 
@@ -146,19 +144,24 @@ class Scripted(unittest.TestCase):
             lease="1f", ttl_ms=600_000, valid_for_ms=500_000, bind="process", revision=1, uid=0
         )
         held = {"state": "held", "token": 2, "valid_for_ms": 500_000}
-        lost = {"state": "lost", "reason": "the place was released"}
-        client = self.client(lease, stream(held, held, lost), lease, document())
-        paused: list[Callable[[], Coroutine[Any, Any, None]]] = []
-
-        async def respond(*_: object) -> None:
-            # The follower's thread gets a processor only after the revocation.
-            threading.Timer(0.05, in_thread, [paused.pop()]).start()
-
-        with mock.patch("quorumd._follower.in_thread", paused.append):
+        client = self.client(lease, stream(held), lease, refusal(412, "lock_not_held"), document())
+        # The follower's thread never gets a processor.
+        with mock.patch("quorumd._follower.in_thread"):
             hold = client.lock("a", ttl=600)
-        revocation = mock.patch("quorumd._own_lease.OwnLease._delete", respond)
-        with revocation, self.assertRaisesRegex(quorumd.HoldLost, "released"), hold:
+        with self.assertRaisesRegex(quorumd.HoldLost, "released"), hold:
             pass
+        self.assertRegex(self.requests[3], rb"^POST /v1/txn\?\S*lock=a&token=2")
+        self.assertRegex(self.requests[4], rb"^DELETE /v1/leases/1f")
+
+    def test_two_late_steps_make_way_unless_an_earlier_step_still_counts(self) -> None:
+        for earlier, methods in [(0, b"POST POST POST DELETE"), (60, b"POST POST POST")]:
+            candidate = self.client(GRANT, GRANT, GRANT, document()).candidate("a")
+            self.assertIsNotNone(candidate.step(earlier))
+            with mock.patch("quorumd._timing.Timing.first_step_age_max", 0):
+                for _ in range(2):
+                    with self.assertRaises(quorumd.TimedOut), candidate.lead(grace=1, wait=0):
+                        pass
+            self.assertEqual([it.split()[0] for it in self.requests], methods.split())
 
     def waiter(self, first_response_after: float, **options: Any) -> list[bytes]:
         """Returns the requests of a waiter whose streams have one message, and then stay open."""

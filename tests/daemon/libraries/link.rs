@@ -20,6 +20,8 @@ pub enum Mode {
     /// Delays each response this long, and holds back a request if the same one has passed before.
     /// So the last renewal that succeeds is a slow one.
     Fading(Duration),
+    /// Delays each response this long.
+    Slow(Duration),
     /// Closes the connection instead of forwarding the first response to the same requests.
     Lossy,
 }
@@ -113,7 +115,7 @@ impl Shared {
         let is_held = |state: &mut State| match state.mode {
             Mode::Partitioned => true,
             Mode::Fading(_) => request.as_ref().is_some_and(|it| state.seen.contains(it)),
-            Mode::Healthy | Mode::Lossy => false,
+            Mode::Healthy | Mode::Lossy | Mode::Slow(_) => false,
         };
         let mut state = self.changed.wait_while(self.lock(), is_held).unwrap();
         if request.is_some_and(|it| state.seen.insert(it)) && state.mode == Mode::Lossy {
@@ -129,7 +131,7 @@ impl Shared {
             state.lost += 1;
             return false;
         }
-        if let Mode::Fading(delay) = state.mode {
+        if let Mode::Fading(delay) | Mode::Slow(delay) = state.mode {
             drop(state);
             sleep(delay);
         }

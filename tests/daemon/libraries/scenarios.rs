@@ -204,6 +204,18 @@ fn a_late_response_does_not_move_the_deadline() {
     contest.finish_after_loss();
 }
 
+/// Its requests still arrive in time to keep the leadership, but no response leaves time to work.
+#[test]
+#[ignore = "slow"]
+fn a_leader_whose_responses_are_all_late_lets_a_standby_lead() {
+    let contest = Contest::start(Setup::Linked, SHORT);
+    let successors = contest.successors.iter().filter(|call| call.kind == Kind::Lead);
+    contest.set_links(Mode::Slow(Duration::from_millis(SHORT / 2)));
+    contest.scene.until_working(&Vec::from_iter(successors.cloned()));
+    contest.set_links(Mode::Healthy);
+    contest.scene.finish();
+}
+
 #[test]
 #[ignore = "slow"]
 fn work_stops_without_a_quorum_and_waiters_outlast_that() {

@@ -47,6 +47,7 @@ class _Candidacy:
     pid: int
     token: int | None = None
     has_left: bool = False
+    late_steps: int = 0
     term: Term | None = None
 
     def __post_init__(self) -> None:
@@ -111,6 +112,8 @@ class AsyncCandidate:
         self._has_warned = False
         self._block: Block | None = None
         self._steps_end = -NEVER
+        self._relied_until = -NEVER
+        """The end of the steps that `step` has returned."""
 
     async def step(self, length: Duration, *, wait: Duration | None = 0) -> Step | None:
         """Requests to lead for `length`, and repeats the request for up to `wait` (None: no limit).
@@ -120,7 +123,10 @@ class AsyncCandidate:
         even if this call is cancelled.
         """
         outcome = await self._step(seconds(length), None, deadline_after(wait), _REQUEST_WAIT_MAX)
-        return outcome if isinstance(outcome, Step) else None
+        if not isinstance(outcome, Step):
+            return None
+        self._relied_until = max(self._relied_until, outcome._valid_until)
+        return outcome
 
     def lead(
         self, *, grace: Duration, ttl: Duration | None = None, wait: Duration | None = None
@@ -172,6 +178,21 @@ class AsyncCandidate:
         cause = None if reported is loss else error
         _log.warning("%s", HoldLost(leadership.name, loss), exc_info=cause)
         return self._candidacy is not None and self._candidacy.is_active()
+
+    async def _continues_after_late_step(self, candidacy: _Candidacy) -> bool:
+        """Lets others lead after the second one in a row. Returns False after `leave`.
+
+        Steps that are always late would begin no work, but keep others out.
+        """
+        candidacy.late_steps += 1
+        if candidacy.late_steps < 2 or now() < self._relied_until:
+            return True
+
+        _log.warning("the steps of %r arrive too late, so others may lead", os.fsdecode(self._name))
+        successor = self._candidacy = _Candidacy(random_key(), os.getpid())
+        successor.has_left = candidacy.has_left
+        await self._leave_quietly(candidacy)
+        return successor.is_active()
 
     async def _step(
         self, length: float, ttl: float | None, give_up: float, wait_max: float

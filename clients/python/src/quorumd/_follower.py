@@ -25,9 +25,9 @@ HOLDING = ("held", "leader", "at_risk")
 RESUME_PAUSE = 0.1
 # Each confirmation that waits for its response takes a thread and a connection.
 _OPEN_CONFIRMATIONS_MAX = 4
-# The daemon's reason if somebody has released the queue entry, which lets the next holder in.
-_PLACE_RELEASED = "the place was released"
 
+# The daemon's reason if somebody has released the queue entry, which lets the next holder in.
+PLACE_RELEASED = Loss(kind="reported", reason="the place was released")
 LEASE_ENDED = Loss(kind="reported", reason="its lease has ended")
 RELEASED = Loss(kind="released", reason="this program has released it")
 EXPIRED = Loss(kind="expired", reason="its lease was not confirmed in time")
@@ -109,25 +109,9 @@ class Standing(Validity):
     def __init__(self, lease: OwnLease, valid_until: float, grace: float) -> None:
         super().__init__(valid_until, grace)
         self.lease = lease
-        self.release_by_others: Loss | None = None
-        """It counts even if it is read after this program's own release."""
-        self._is_followed = True
 
     def is_inherited(self) -> bool:
         return self.lease.is_inherited
-
-    def note_all_read(self) -> None:
-        with self._mutex:
-            self._is_followed = False
-            for listener in list(self._listeners):
-                listener()
-
-    async def until_all_read(self, deadline: float) -> None:
-        """Waits until the follower has read the last message about the queue entry."""
-        wakeup = Wakeup()
-        with self.listening(wakeup.wake):
-            while self._is_followed and now() < deadline:
-                await wakeup.wait(deadline)
 
 
 def _lost(state: HoldState, loss: Loss) -> HoldState:
@@ -150,6 +134,7 @@ class Follower:
         self._confirm_at = now() + self._lease.confirm_every if call else 0.0
         self._reported_risk: str | None = None
         self._open_confirmations: set[object] = set()
+        self._is_place_gone = False
 
     def start(self) -> None:
         self._lease.stop_renewer()
@@ -163,22 +148,14 @@ class Follower:
                 await self._read(min(self._confirm_at, state.valid_until - self._standing.grace))
         finally:
             self._standing.lose(EXPIRED)
-            await self._read_buffered()
-            self._standing.note_all_read()
             self._disconnect()
             await self._end_lease()
-
-    async def _read_buffered(self) -> None:
-        """A lease can outlast its queue entry, so its revocation would not tell of that loss."""
-        with contextlib.suppress(DeadlinePassed, Error):
-            while self._lines and self._standing.state().loss is RELEASED:
-                self._take(await self._lines.expect(0))
 
     async def _end_lease(self) -> None:
         """The daemon would renew a bound lease forever, and its keys must end with the lock."""
         if self._lease.outlives_process or self._standing.state().loss is RELEASED:
             return
-        if not self._standing.release_by_others:
+        if not self._is_place_gone:
             # The program has counted on this time, and needs its grace even if it was paused.
             end = max(self._standing.latest_deadline, now() + self._standing.grace)
             while now() < end and not self._lease.has_ended:
@@ -256,14 +233,12 @@ class Follower:
                 self._confirm_at = 0.0
         elif state == "lost":
             # A restarted daemon can give up before the deadline that its predecessor has reported.
-            loss = Loss(kind="reported", reason=message.get("reason", ""))
-            if loss.reason == _PLACE_RELEASED:
-                self._standing.release_by_others = loss
-            self._standing.lose(loss)
+            self._is_place_gone = message.get("reason") == PLACE_RELEASED.reason
+            self._standing.lose(Loss(kind="reported", reason=message.get("reason", "")))
         elif state in (*HOLDING, "waiting"):
+            self._is_place_gone = True
             reason = "the place was released while the daemon did not answer"
-            self._standing.release_by_others = loss = Loss(kind="reported", reason=reason)
-            self._standing.lose(loss)
+            self._standing.lose(Loss(kind="reported", reason=reason))
 
     def _disconnect(self) -> None:
         if self._lines:

@@ -12,9 +12,9 @@ from ._call import WriteOptions
 from ._cancel import CancelOnLoss
 from ._child import Argument, Child, RunOptions
 from ._codec import Data, Duration, deadline_after, seconds, to_bytes
-from ._errors import Error, HoldLost, Invalid, LeaseNotFound
-from ._fence import HoldFence
-from ._follower import LEASE_ENDED, RELEASED, Standing
+from ._errors import Error, HoldLost, Invalid, LeaseNotFound, LockNotHeld
+from ._fence import HoldFence, fence_query
+from ._follower import LEASE_ENDED, PLACE_RELEASED, RELEASED, Standing
 from ._guard import AsyncOwner
 from ._own_lease import LEAVE_WITHIN
 from ._wait import NEVER, now
@@ -203,22 +203,39 @@ class AsyncHold(BaseHold, AsyncOwner):
 
     async def _leave(self) -> Loss | None:
         """Releases the lock at the end of a block. If the lock was already lost, returns how."""
-        was_held, had_ended = not self.state().loss, False
+        give_up = now() + LEAVE_WITHIN
+        was_held, unread = not self.state().loss, None
         try:
-            give_up = now() + LEAVE_WITHIN
-            await self._release(LEAVE_WITHIN, retry_for=0)
-            if was_held:
-                # The revocation ends the stream, in which a loss may still be unread.
-                await self._standing.until_all_read(give_up)
-        except LeaseNotFound:
-            had_ended = was_held
-        except Error:
-            pass  # The work is done, and the release continues in the background.
+            # The work has ended in time, however long the next requests take.
+            self._standing.lose(RELEASED)
+            if was_held and await self._was_released_by_others():
+                unread = PLACE_RELEASED
+        finally:
+            try:
+                await self._release(give_up - now(), retry_for=0)
+            except LeaseNotFound:
+                unread = (unread or LEASE_ENDED) if was_held else None
+            except Error:
+                pass  # The work is done, and the release continues in the background.
         if (loss := self.state().loss) and loss.kind != "released":
             return loss
-        if had_ended:
-            return LEASE_ENDED
-        return self._standing.release_by_others if was_held else None
+        return unread
+
+    async def _was_released_by_others(self) -> bool:
+        """Asks the cluster, because the message about that may still be unread.
+
+        A lease can outlast its queue entry, so its revocation would not tell.
+        """
+        lease = self._standing.lease
+        if lease.ends_with_entry:
+            return False
+        # An empty transaction only checks the fence, and needs no log entry.
+        call = lease.daemon.call("POST", "/v1/txn", **fence_query(self.fence())).json()
+        try:
+            await call.within(retry_for=0).fetch(now() + LEAVE_WITHIN / 2)
+        except Error as error:
+            return isinstance(error, LockNotHeld)
+        return False
 
     async def __aenter__(self) -> Self:
         if self._block:

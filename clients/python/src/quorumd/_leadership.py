@@ -202,7 +202,12 @@ class AsyncLeadership(BaseLeadership, AsyncOwner):
             if step is None:
                 raise HoldLost(self.name, LEFT)
             if now() < step._valid_until - timing.length + timing.first_step_age_max:
+                step._candidacy.late_steps = 0
                 return step
+
+            self._refuse_second_block()
+            if not await self._candidate._continues_after_late_step(step._candidacy):
+                raise HoldLost(self.name, LEFT)
             if now() >= give_up:
                 raise TimedOut("the step was granted too late to begin any work")
 

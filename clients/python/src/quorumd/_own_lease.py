@@ -48,6 +48,8 @@ class OwnLease:
         """True if the daemon renews the lease for as long as this process runs."""
         self.outlives_process = not is_bound
         """Behind an agent, a lease can be neither: a thread renews it in place of the daemon."""
+        self.ends_with_entry = False
+        """True if the request for a queue entry has created it. A release then ends both."""
         self._needs_renewer = True
         self._renew_until = NEVER
         self.children: list[Child] = []
@@ -126,6 +128,7 @@ class OwnLease:
                 raise
             self._repeat_grant = None
             return None
+        self.ends_with_entry = True
         self.renew_for_one_ttl()
         return lines
 
