@@ -158,6 +158,7 @@ impl Replica {
     fn complete_early_claims(&mut self, view: &mut View, now: Instant, applied: &Applied) {
         for &(id, request) in &applied.early_claims {
             let lease = view.machine.lease(id).expect("a claimed lease is alive after its entry");
+            let is_known = view.claims.knows_early_claim(id);
             match view.claims.take_early(id) {
                 Some((noted, sent)) if noted == request => {
                     mutant!(EarlyClaimCountsFromTurn, let sent = now);
@@ -165,7 +166,7 @@ impl Replica {
                     view.claims.note_sent(id, sent);
                 }
                 // Nobody was told of the waiter, and the claim has voided its removal.
-                None if (request.node, request.boot) == (self.node, self.boot) => {
+                None if !is_known && (request.node, request.boot) == (self.node, self.boot) => {
                     mutant!(EarlyClaimIsLeftBehind, continue);
                     let Some((queue, token)) = view.machine.timed_lock_of(id) else { continue };
                     let forgo = Operation::Forgo { queue, token, generation: Claim::FIRST };
@@ -219,6 +220,13 @@ impl Replica {
             let (queue, generation) = (acquire.queue.clone(), lease.generation);
             self.requests.submit_own(Operation::Forgo { queue, token, generation }, now);
             return;
+        }
+
+        if let Operation::Claim(claim) = &command.operation
+            && let Some(lease) = view.machine.entry_lease(&claim.queue, claim.token)
+            && lease.generation == Claim::NONE_YET
+        {
+            view.claims.note_known_waiter(lease);
         }
 
         let Some(finished) = finished else { return };

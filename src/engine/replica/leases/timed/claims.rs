@@ -18,8 +18,9 @@ pub(super) type Daemon = (NodeId, Boot);
 #[derive(Debug, Default)]
 pub(crate) struct OpenClaims {
     by_lease: BTreeMap<LeaseId, Vec<OpenClaim>>,
-    /// When this node sent the early claims that still wait for their turn.
-    early: BTreeMap<LeaseId, (RequestId, Instant)>,
+    /// The waiters that a request of this node knows, with the last early claim whose outcome it
+    /// has learned, and when that was sent.
+    early: BTreeMap<LeaseId, Option<(RequestId, Instant)>>,
     /// True once this table has begun with a state in which members serve. Entries of older
     /// formats do not show all grants.
     is_complete: bool,
@@ -125,16 +126,23 @@ impl OpenClaims {
     /// claim in the lease.
     pub(crate) fn note_sent_early(&mut self, lease: &Lease, request: RequestId, sent: Instant) {
         if lease.early_claim.as_ref().is_some_and(|claim| claim.request == request) {
-            self.early.insert(lease.id, (request, sent));
+            self.early.insert(lease.id, Some((request, sent)));
         }
     }
 
-    /// Removes what [`note_sent_early`](Self::note_sent_early) has last noted for a lease.
-    pub(crate) fn take_early(&mut self, lease: LeaseId) -> Option<(RequestId, Instant)> {
-        self.early.remove(&lease)
+    /// Notes that a request of this node knows a waiter, because it has sent a claim for it.
+    pub(crate) fn note_known_waiter(&mut self, lease: &Lease) {
+        if lease.early_claim.is_some() {
+            self.early.entry(lease.id).or_default();
+        }
     }
 
-    /// Returns true if a request of this node has learned of an early claim in this lease.
+    /// Forgets a waiter, and returns its last early claim with a known sending time.
+    pub(crate) fn take_early(&mut self, lease: LeaseId) -> Option<(RequestId, Instant)> {
+        self.early.remove(&lease).flatten()
+    }
+
+    /// Returns true if a request of this node knows the waiter with this early claim.
     pub(crate) fn knows_early_claim(&self, lease: LeaseId) -> bool {
         self.early.contains_key(&lease)
     }

@@ -128,19 +128,22 @@ caught_by!(EarlyClaimIsLeftBehind, the_turn_of_a_waiter_that_nobody_knows_leaves
 
 #[test]
 fn a_waiter_keeps_its_turn_if_it_never_learns_the_outcome_of_its_second_claim() {
-    let mut scene = Scene::led_from_afar();
-    let token = scene.holder();
-    let waiter = scene.waiting(scene.request(HERE, 5, 60));
-    let (queue, own) = (timed_lock("l").queue, waiter.1.token.unwrap());
-    let (generation, ttl) = (Claim::NONE_YET, Span::from_secs(7));
-    let claim = Claim { queue, token: own, generation, ttl, owner: None, bounds: None };
-    let ticket = scene.cluster.submit(HERE, Operation::Claim(claim), TIMEOUT);
-    scene.cluster.deliver_some(0);
-    scene.cluster.event(HERE, Event::Abandon(ticket));
-    scene.cluster.settle();
+    // The longer lock has no first claim.
+    for length in [5, 6] {
+        let mut scene = Scene::led_from_afar();
+        let token = scene.holder();
+        let waiter = scene.waiting(scene.request(HERE, length, 60));
+        let (queue, own) = (timed_lock("l").queue, waiter.1.token.unwrap());
+        let (generation, ttl) = (Claim::NONE_YET, Span::from_secs(7));
+        let claim = Claim { queue, token: own, generation, ttl, owner: None, bounds: None };
+        let ticket = scene.cluster.submit(HERE, Operation::Claim(claim), TIMEOUT);
+        scene.cluster.deliver_some(0);
+        scene.cluster.event(HERE, Event::Abandon(ticket));
+        scene.cluster.settle();
 
-    scene.release(token);
-    assert_eq!(scene.granted(waiter).0, own);
+        scene.release(token);
+        assert_eq!(scene.granted(waiter).0, own);
+    }
 }
 
 #[test]
