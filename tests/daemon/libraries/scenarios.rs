@@ -208,12 +208,20 @@ fn a_late_response_does_not_move_the_deadline() {
 #[test]
 #[ignore = "slow"]
 fn a_leader_whose_responses_are_all_late_lets_a_standby_lead() {
-    let contest = Contest::start(Setup::Linked, SHORT);
-    let successors = contest.successors.iter().filter(|call| call.kind == Kind::Lead);
-    contest.set_links(Mode::Slow(Duration::from_millis(SHORT / 2)));
-    contest.scene.until_working(&Vec::from_iter(successors.cloned()));
-    contest.set_links(Mode::Healthy);
-    contest.scene.finish();
+    let scene = Scene::start(ALL);
+    let lead = |programs: &[Rc<Program>], ttl| {
+        let name = |it: &Program| format!("{:?}", it.language);
+        Vec::from_iter(programs.iter().map(|it| scene.call(it, Kind::Lead, &name(it), ttl)))
+    };
+    let programs = scene.programs(scene.hosts[0], Setup::Linked);
+    let others = scene.programs(scene.hosts[1], Setup::Plain);
+    let links = Vec::from_iter(programs.iter().flat_map(|program| &program.link));
+    links.iter().for_each(|link| link.set(Mode::Slow(Duration::from_millis(SHORT / 2))));
+
+    scene.until_queues_have(1, &lead(&programs, SHORT));
+    scene.until_working(&lead(&others, LONG));
+    links.iter().for_each(|link| link.set(Mode::Healthy));
+    scene.finish();
 }
 
 #[test]
