@@ -34,6 +34,8 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::DisconnectReleasesLock, Lean::Leases),
     (Mutation::DisplacedLeaseStays, Lean::Steps),
     (Mutation::EarlierHostRenewalCounts, Lean::Leases),
+    (Mutation::EarlyClaimCountsFromTurn, Lean::Steps),
+    (Mutation::EarlyClaimIsLeftBehind, Lean::Steps),
     (Mutation::ElectionIgnoresSlowDisks, Lean::Slow),
     (Mutation::ExpiryIgnoresTerm, Lean::Leases),
     (Mutation::ExtensionShortensLock, Lean::Steps),
