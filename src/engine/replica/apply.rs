@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorumd_base::{Index, Instant, LeaseId, Term, log, mutant, write_lock};
 
 use super::leases::released::ReleasedLeases;
-use super::{Action, Replica, View, audit};
+use super::{Action, Gate, Replica, View, audit};
 use crate::raft::{Entry, Payload};
 use crate::state::{Applied, Bind, Claim, Command, LeaseChange, Operation, Outcome, StateMachine};
 use crate::watch::History;
@@ -92,6 +92,7 @@ impl Replica {
         if !self.follow_format(view.machine.format()) || !self.check_sole_daemon(&view.machine) {
             return false;
         }
+        self.follow_gate(view, &applied);
         self.admission.applied(&command.request);
         self.note_raised_numbers(&command.operation);
         if index > self.own_membership.joined {
@@ -135,6 +136,14 @@ impl Replica {
         self.published.queues.append(&mut applied.queues);
         self.complete_own_request(view, now, &command, applied);
         true
+    }
+
+    fn follow_gate(&mut self, view: &mut View, applied: &Applied) {
+        let mut events = applied.events.iter().flat_map(|it| &it.events);
+        if view.gate != Gate::Open || events.any(|event| Gate::depends_on(&event.record.key)) {
+            let before = std::mem::replace(&mut view.gate, Gate::of(&view.machine));
+            self.published.status |= view.gate != before;
+        }
     }
 
     /// Returns false, and stops the process, if another daemon has made requests as this node.

@@ -53,6 +53,7 @@ mod divergence;
 #[cfg(test)]
 mod divergence_test;
 mod event;
+mod gate;
 mod grace;
 mod handover;
 #[cfg(test)]
@@ -82,6 +83,7 @@ pub use audit::{AuditRecord, Intervention, Takeover};
 pub use core::Replica;
 pub use divergence::Divergence;
 pub use event::{Event, Now, Ticket};
+pub use gate::Gate;
 pub use history::epoch::CONTACT_INTERVAL;
 pub use leases::agents::candidate::{AgentCandidate, AgentDeparture, AgentDuty, AgentRelease};
 pub use leases::agents::lock::{AgentLock, LockDuty};

@@ -31,7 +31,7 @@ use super::retention::Retention;
 use super::snapshots::checkpoint::Checkpoint;
 use super::snapshots::receiver::Receiver;
 use super::snapshots::sender::Sender;
-use super::{KnownPeers, Options, Promises, Published, Replica, View};
+use super::{Gate, KnownPeers, Options, Promises, Published, Replica, View};
 use crate::raft::{Raft, RestoreError, Restored};
 use crate::state::{Operation, StateMachine};
 use crate::storage::RecoveredLog;
@@ -110,7 +110,8 @@ impl Replica {
         let mut claims = OpenClaims::default();
         claims.assume_unseen(&machine, now);
         let (promises, released) = (Promises::default(), ReleasedLeases::default());
-        let view = View { machine, history, promises, claims, released, removed: None };
+        let gate = Gate::of(&machine);
+        let view = View { machine, gate, history, promises, claims, released, removed: None };
 
         let mut replica = Self {
             node,

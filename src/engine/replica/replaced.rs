@@ -11,7 +11,7 @@ use quorumd_base::{Instant, write_lock};
 
 use super::core::NEVER;
 use super::members::last_member::apply;
-use super::{Replica, RequestError, UnavailableReason, View};
+use super::{Gate, Replica, RequestError, UnavailableReason, View};
 use crate::watch::History;
 
 impl Replica {
@@ -33,7 +33,7 @@ impl Replica {
 
     fn show_whole_log(&mut self, now: Instant) {
         let mut view = write_lock(&self.view);
-        let View { machine, history, claims, .. } = &mut *view;
+        let View { machine, gate, history, claims, .. } = &mut *view;
         while let Some(entry) = self.raft.entry(machine.applied_index().next()) {
             // An entry of a newer version ends what this one can show.
             if apply(machine, entry).is_err() {
@@ -41,6 +41,7 @@ impl Replica {
             }
         }
 
+        *gate = Gate::of(machine);
         *history = History::of(self.options.watch_history(), machine);
         claims.assume_unseen(machine, now);
         self.leases.install(machine, now);

@@ -1,11 +1,11 @@
 //! The part of a replica that readers see: the applied state, its history, and this node's lease
 //! deadlines.
 
-use quorumd_base::{DRAINED_KEY, LeaseId};
+use quorumd_base::LeaseId;
 
 use super::leases::released::ReleasedLeases;
 use super::leases::timed::claims::OpenClaims;
-use super::{Promises, Removal, RequestError, UnavailableReason};
+use super::{Gate, Promises, Removal};
 use crate::state::StateMachine;
 use crate::watch::History;
 
@@ -14,6 +14,8 @@ use crate::watch::History;
 pub struct View {
     /// The applied state: keys, leases and queues.
     pub machine: StateMachine,
+    /// Whether that state may be served.
+    pub gate: Gate,
     /// The latest revisions, for watches.
     pub history: History,
     /// For each lease: until when its holder on this node may rely on it.
@@ -28,25 +30,6 @@ pub struct View {
 }
 
 impl View {
-    /// Fails if this cluster has blocked itself, because another one grants the same names.
-    pub fn check_not_blocked(&self) -> Result<(), RequestError> {
-        /// The part of the record that `server/enroll/members/split.rs` sets.
-        #[derive(serde::Deserialize)]
-        struct Drained {
-            split: Option<String>,
-        }
-
-        let Ok(Some(record)) = self.machine.get(DRAINED_KEY.as_bytes(), None) else {
-            return Ok(());
-        };
-        match serde_json::from_slice(&record.value) {
-            Ok(Drained { split: Some(_) }) => {
-                Err(RequestError::Unavailable(UnavailableReason::Blocked))
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Returns the leases of processes that are lost on this node. No later boot may adopt them.
     pub fn lost_by_processes(&self) -> impl Iterator<Item = LeaseId> {
         let outlives_boot =

@@ -38,9 +38,11 @@ mod tests;
 
 pub use agents::port::AgentPort;
 pub use context::services::{ReloadRequest, Services};
+pub use etcd::etcd_paths;
 pub(crate) use health::agent_list::agents_for_member;
 pub use health::cluster::status_for_member;
 pub use listeners::server::{Listeners, serve};
 pub use listeners::starting::{answer_not_ready, fail_health_checks};
+pub use routes::route::route_patterns;
 pub use tables::options::Options;
 pub use tables::roster::Roster;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use quorumd_base::log;
 use quorumd_engine::raft::Role;
+use quorumd_engine::replica::Gate;
 use quorumd_engine::wire::FORMAT_MIN;
 use quorumd_support::systemd::{NotifyState, notify, try_notify};
 use rustix::fs::Mode;
@@ -431,15 +432,16 @@ fn status_line(status: &NodeStatus) -> String {
         (Role::Leader, _) => "leader".to_owned(),
         (Role::Learner, Some(leader)) => format!("learner, follows {leader}"),
         (_, Some(leader)) => format!("follows {leader}"),
-        (_, None) if replica.has_old_format() => "no leader".to_owned(),
+        (_, None) if status.gate != Gate::Open => "no leader".to_owned(),
         (_, None) => "no leader: reads of the last known state only".to_owned(),
     };
     let connected = status.links.iter().filter(|link| link.connected.is_some()).count();
-    let ready = match replica.ready {
-        true if status.awaits_restore => "waits for a backup",
-        true => "ready",
-        false if replica.has_old_format() => "not ready until an upgraded quorum raises the format",
-        false => "not ready",
+    let ready = match status.gate {
+        Gate::OldFormat(_) => "not ready until an upgraded quorum raises the format",
+        _ if !replica.ready => "not ready",
+        Gate::Blocked(_) => "blocked as a second cluster",
+        Gate::AwaitsRestore => "waits for a backup",
+        Gate::Open => "ready",
     };
     let disk = if replica.disk_full { "; disk nearly full" } else { "" };
     format!("{role}; {ready}; {connected} of {} peers connected{disk}", status.links.len())

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -74,8 +73,6 @@ pub struct Enrolment {
     pub(crate) file_notes: FileNotes,
     /// Closed when it is known whether this node has started a second cluster.
     split_undecided: watch::Receiver<()>,
-    /// True if it was blocked for that at its start, or at any time since.
-    was_split: Arc<AtomicBool>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -101,14 +98,13 @@ impl Enrolment {
         let (undecided, split_undecided) = watch::channel(());
         // Only `quorumd init` makes a new CA by itself.
         let undecided = options.borrow().renewed.is_some().then_some(undecided);
-        let was_split = Arc::new(AtomicBool::new(super::split_block(node).is_some()));
         let mut tasks = vec![
             tokio::spawn(ephemeral::run(node.clone())),
             tokio::spawn(add_members::run(node.clone())),
             tokio::spawn(announce(node.clone(), keyring.clone())),
             tokio::spawn(rotation::follow(node.clone(), keyring.clone(), options.clone(), failure)),
             tokio::spawn(renew::run(node.clone(), keyring.clone(), options.clone())),
-            tokio::spawn(super::members::split::watch(node.clone(), undecided, was_split.clone())),
+            tokio::spawn(super::members::split::watch(node.clone(), undecided)),
             tokio::spawn(member_file::keep(node.clone(), options.clone())),
         ];
         if options.borrow().secret_file.is_some() {
@@ -128,7 +124,6 @@ impl Enrolment {
             rejoin_failure: watch::Sender::default(),
             file_notes: FileNotes::default(),
             split_undecided,
-            was_split,
             tasks,
         })
     }
@@ -139,11 +134,6 @@ impl Enrolment {
         if self.split_undecided.has_changed().is_ok() {
             let _ = self.split_undecided.clone().changed().await;
         }
-    }
-
-    /// Returns false if this node is certainly not blocked as a second cluster. Takes no lock.
-    pub(crate) fn may_be_split(&self) -> bool {
-        self.was_split.load(Ordering::SeqCst)
     }
 
     /// Returns what is worth knowing but no problem, each with a code and a message.

@@ -244,7 +244,7 @@ mod tests {
 
     use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Revision, Span, Term};
     use quorumd_engine::raft::{Progress, ProgressState, Role};
-    use quorumd_engine::replica::{MemberStatus, ReplicaStatus};
+    use quorumd_engine::replica::{Gate, MemberStatus, ReplicaStatus};
 
     use super::{ConstGauge, render};
     use crate::node::{
@@ -273,7 +273,7 @@ mod tests {
             version: "1.2.3",
             foreign_dialer: None,
             has_foreign_ip: false,
-            awaits_restore: false,
+            gate: Gate::Open,
             replica: ReplicaStatus {
                 cannot_write: Vec::new(),
                 node: NodeId(1),

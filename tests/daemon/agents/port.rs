@@ -1,29 +1,17 @@
 //! Sends requests directly to the port for agents, and checks that a token has only its rights.
 
-use std::fs;
-
+use quorumd::server::api::route_patterns;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::support::agents::{ALL, AgentCluster};
-use crate::support::harness::{Options, repository, wait_until};
+use crate::support::harness::{Options, wait_until};
 use crate::support::http::post;
 
 pub const STEP: &[(&str, &str)] = &[("quorumd-agent-step", r#"{"identity":"one"}"#)];
 
 pub fn one_voter(rules: &[(&str, &str)]) -> AgentCluster {
     AgentCluster::with(&Options { size: Some(1), ..Options::default() }, rules)
-}
-
-/// Returns the method and the pattern of each row of `ROUTES`.
-fn routes() -> Vec<(String, String)> {
-    let source = fs::read_to_string(repository("src/server/api/routes/route.rs")).unwrap();
-    let rows = source.split_once("= routes! {\n").unwrap().1.lines().take_while(|it| *it != "};");
-    let route = |row: &str| {
-        let mut parts = row.split('"').map(|part| part.trim().to_owned());
-        parts.next().zip(parts.next()).unwrap()
-    };
-    rows.map(route).collect()
 }
 
 #[test]
@@ -44,11 +32,10 @@ fn every_route_refuses_a_token_that_lacks_the_right() {
     let revision = || member.get("/v1/kv?prefix=").number("quorumd-revision");
     let before = revision();
 
-    assert!(routes().len() > 60);
     for lease in leases.map(|it| it.json()["lease"].as_str().unwrap().to_owned()) {
-        for (method, pattern) in routes() {
+        for (method, pattern) in route_patterns() {
             let path = pattern.replace("{*rest}", "other").replace("{rest}", &lease);
-            let (query, body, status) = match (&*method, &*path) {
+            let (query, body, status) = match (method, &*path) {
                 (_, "/v1/kv" | "/v1/log" | "/v1/watch") => ("?prefix=o", "", 403),
                 (_, "/v1/takeover") => ("?lock=private&token=1", "", 403),
                 (_, "/v1/diff") => ("?prefix=o&since=1", "", 403),

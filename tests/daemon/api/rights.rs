@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use quorumd::server::api::{etcd_paths, route_patterns};
 use serde_json::json;
 
 use crate::api::access::{Caller, can_send_as_other_users, open_cluster};
@@ -32,19 +33,17 @@ fn rows() -> impl Iterator<Item = [&'static str; 4]> {
 
 #[test]
 fn the_table_has_every_route_and_every_method() {
-    let entries = |source: &'static str, start: &str| -> Vec<Vec<&str>> {
-        let table = source.split_once(start).unwrap().1.split_once("\n};").unwrap().0;
-        let entries = table.lines().filter(|line| line.ends_with(';'));
-        entries.map(|line| line.split('"').map(str::trim).collect()).collect()
-    };
-    for route in entries(include_str!("../../../src/server/api/routes/route.rs"), "= routes! {") {
+    for (method, pattern) in route_patterns() {
         let mut router = matchit::Router::new();
-        router.insert(route[1], ()).unwrap();
+        router.insert(pattern, ()).unwrap();
         let matches = |target: &str| router.at(target.split('?').next().unwrap()).is_ok();
-        assert!(rows().any(|row| row[1] == route[0] && matches(row[2])), "no row for {route:?}");
+        assert!(
+            rows().any(|row| row[1] == method && matches(row[2])),
+            "no row: {method} {pattern}"
+        );
     }
-    for method in entries(include_str!("../../../src/server/api/etcd/server.rs"), "= methods! {") {
-        assert!(rows().any(|row| row[1..3] == ["etcd", method[3]]), "no row for {method:?}");
+    for path in etcd_paths() {
+        assert!(rows().any(|row| row[1..3] == ["etcd", path]), "no row: {path}");
     }
 }
 

@@ -45,7 +45,11 @@ pub(crate) struct Drain {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "Examples:\n  quorumctl undrain web1")]
+#[command(after_help = "\
+This also ends the block of a cluster that reports `split_cluster`.
+
+Examples:
+  quorumctl undrain web1")]
 pub(crate) struct Undrain {
     /// Name of the drained member
     host: String,
@@ -325,9 +329,15 @@ impl Undrain {
     pub(crate) async fn run(self, session: &Session) -> Result<u8, Failure> {
         let client = &session.client;
         let host = &self.host;
-        let change =
-            |drained: &mut Drained| drained.hosts.remove(host).inspect(|_| drained.split = None);
-        if key(client).update(change).await?.is_none() {
+        let is_member = client.status().await?.members.iter().any(|member| member.name == *host);
+        let change = |drained: &mut Drained| {
+            let was_drained = drained.hosts.remove(host).is_some();
+            (was_drained, drained.split.take_if(|_| was_drained || is_member).is_some())
+        };
+        let (was_drained, was_blocked) = key(client).update(change).await?;
+        if was_blocked {
+            print_note("this cluster is no longer blocked as a second one");
+        } else if !was_drained {
             let message =
                 format!("{host:?} is not drained: `quorumctl services` shows the drained hosts");
             return Err(Failure::new(NOT_FOUND, message));

@@ -201,7 +201,7 @@ impl Replica {
             view.machine.lease(lease).is_some_and(|lease| lease.bind != Bind::None)
                 && promise.is_none_or(|promise| promise.state == PromiseState::Lost)
         };
-        let unblocked = self.view().check_not_blocked();
+        let unblocked = self.view().gate.check_not_blocked();
         let is_taken_over = self.view().machine.lease(lease).is_some_and(Lease::is_taken_over);
         if is_taken_over {
             self.respond(ticket, Err(TAKEN_OVER));
@@ -286,7 +286,7 @@ impl Replica {
         let ready: Vec<_> = ready.collect();
 
         // Without a response, each holder stops as it would in a partition, whatever its version.
-        if self.view().check_not_blocked().is_err() {
+        if self.view().gate.check_not_blocked().is_err() {
             return;
         }
         for received in ready {

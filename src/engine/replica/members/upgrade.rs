@@ -16,7 +16,7 @@
 use quorumd_base::{Index, Instant, log, mutant};
 
 use crate::raft::{Progress, Urgency};
-use crate::replica::{Action, Now, Replica, ReplicaStatus, View};
+use crate::replica::{Action, Now, Replica};
 use crate::state::Operation;
 use crate::wire::{FORMAT_MIN, stamp_command};
 
@@ -27,20 +27,6 @@ pub(crate) struct Format {
     pub(crate) current: u32,
     /// The format that this leader has proposed last; zero if it has proposed none.
     pub(crate) proposed: u32,
-}
-
-impl View {
-    /// Returns true if the state has a format that is only replayed.
-    pub fn has_old_format(&self) -> bool {
-        self.machine.format() < FORMAT_MIN
-    }
-}
-
-impl ReplicaStatus {
-    /// Returns true if the state had a format that is only replayed.
-    pub fn has_old_format(&self) -> bool {
-        self.format < FORMAT_MIN
-    }
 }
 
 impl Replica {

@@ -27,7 +27,7 @@ use quorumd_base::{
 use crate::raft::LogStart;
 use crate::replica::snapshots::receiver::OfferContext;
 use crate::replica::snapshots::sender::Step;
-use crate::replica::{Action, Replica, RequestError, SnapshotDone, SnapshotJob, View};
+use crate::replica::{Action, Gate, Replica, RequestError, SnapshotDone, SnapshotJob, View};
 use crate::state::{Bind, Claim, Lease, LeaseChange, Meta, Operation, Outcome, StateMachine};
 use crate::watch::History;
 use crate::wire::{PeerMessage, SnapshotMessage, SnapshotOffer, SnapshotRefusal, decode_command};
@@ -257,6 +257,7 @@ impl Replica {
         let history = History::of(self.options.watch_history(), &machine);
         let former = {
             let mut view = write_lock(&self.view);
+            view.gate = Gate::of(&machine);
             view.history = history;
             std::mem::replace(&mut view.machine, machine)
         };

@@ -23,7 +23,8 @@ pub(crate) async fn on_member(context: &Context, request: ApiRequest) -> ApiResu
     let params = request.params(PARAMS)?;
     params.timeout()?;
     let wanted = beginning(&params, &request.body)?;
-    let found = if context.node.awaits_restore() { Beginning::Backup } else { Beginning::Empty };
+    let awaits_restore = context.node.view().machine.awaits_restore();
+    let found = if awaits_restore { Beginning::Backup } else { Beginning::Empty };
     respond(wanted, BootstrapOutcome::Exists(found))
 }
 

@@ -8,9 +8,10 @@ use quorumd_client::messages::{
     DurationText, JoinView, JoinsAnswer, MemberRole, TokenAnswer, TokenPhase, TokenRequest,
     TokenView, TokensAnswer,
 };
+use quorumd_engine::replica::Gate;
 
 use crate::api::context::Context;
-use crate::api::rights::split::check_not_split;
+use crate::api::rights::gate;
 use crate::enroll::{
     EnrollError, NewToken, PendingJoin, Role, TokenInfo, TokenState, cancel_join, create_token,
     list_joins, list_tokens, revoke_token,
@@ -55,7 +56,9 @@ pub(crate) async fn create(context: &Context, request: ApiRequest) -> ApiResult 
     if ephemeral.is_some() && payload.ttl.is_some() {
         return Err(ApiError::invalid("an ephemeral token does not expire: omit \"ttl\""));
     }
-    check_not_split(context).await?;
+    if let blocked @ Gate::Blocked(_) = gate::settled(context).await {
+        gate::check_open(&context.node, &blocked)?;
+    }
     let (token, seen) = create_token(&context.node, &order).await?;
     let role = if order.role == Role::Voter { "voter" } else { "learner" };
     let purpose = match &order.name {

@@ -16,7 +16,7 @@ use super::port::Shared;
 use super::routes::Offer;
 use super::session;
 use crate::api::context::Context;
-use crate::api::rights::restore_wait;
+use crate::api::rights::gate;
 use crate::api::tables::agent::AgentHost;
 use crate::api::tables::budget::{Budgets, Charge, ChargedBody, Class, Count, Slot, Ticket};
 use crate::api::tables::roster::{Connection, Greeting, Handshake, Rejection, Roster};
@@ -182,8 +182,8 @@ impl Client {
         // The agents of a rule that is at its limits must still be able to change their member.
         if request.parts.method == Method::GET && request.parts.uri.path() == SESSION_PATH {
             // Unlike a beat, a refusal has a reason, which the agent passes on to its callers.
-            if restore_wait::is_certain(&context.node) {
-                return Err(ApiError::unavailable(restore_wait::REASON));
+            if gate::surely_awaits_restore(&context.node) {
+                return Err(ApiError::unavailable(gate::AWAITS_RESTORE));
             }
             let slot = self.sessions.take(1).ok_or_else(|| exceeded("sessions of one agent"))?;
             let beats = session::stream(&context, self.shared.news.clone(), self.bytes.clone());

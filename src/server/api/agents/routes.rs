@@ -11,7 +11,7 @@ use crate::api::elections;
 use crate::api::health::status::starting_view;
 use crate::api::leases::exits;
 use crate::api::queues::agent_grants;
-use crate::api::rights::old_format;
+use crate::api::rights::gate::{self, Purpose};
 use crate::api::routes::route::{self, Route, Usage};
 use crate::api::tables::budget::{Class, idempotency_keys_max};
 use crate::host::{AgentRuleOptions, RequiredRight};
@@ -114,7 +114,7 @@ impl Offer {
     }
 
     pub(super) async fn serve(self, context: &Arc<Context>, request: ApiRequest) -> ApiResult {
-        old_format::check(&context.node).await?;
+        gate::check(context, Purpose::Administration).await?;
         match self {
             Self::EndGrant => return agent_grants::end(context, request).await,
             Self::ReportExit => return exits::report(context, request).await,

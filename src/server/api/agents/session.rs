@@ -16,8 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::api::context::Context;
 use crate::api::elections::barred_candidates;
-use crate::api::health::check_ready;
-use crate::enroll::split_block;
+use crate::api::health::serves;
 use crate::node::Topic;
 use crate::peer::transport::counted::ByteCounts;
 use crate::sidecar::http::stream::{Body, Framing};
@@ -38,10 +37,7 @@ pub(super) struct News {
 
 pub(super) fn is_ready(context: &Context) -> bool {
     let status = context.node.status();
-    check_ready(&status).is_ok()
-        && !status.is_isolated()
-        && !context.node.awaits_restore()
-        && split_block(&context.node).is_none()
+    serves(&context.node, &status) && !status.is_isolated()
 }
 
 /// Keeps the news current. `port` is the one on which this member serves agents.

@@ -17,7 +17,7 @@ use http::{HeaderValue, Response, StatusCode};
 use jiff::Timestamp;
 use quorumd_base::{Epoch, Feature, Revision, Span, WallMillis, limits};
 use quorumd_client::messages::RestoreAnswer;
-use quorumd_engine::replica::RequestError;
+use quorumd_engine::replica::{Gate, RequestError};
 use quorumd_engine::state::{
     BackupRecord, EpochStart, IdempotencyKey, Operation, Outcome, RangeContent, RangeQuery, Record,
     Refusal, Selection,
@@ -29,8 +29,8 @@ use quorumd_support::os::{millis_since_1970, random_u64};
 
 use crate::api::context::Context;
 use crate::api::context::page::{count_keys, read_page};
-use crate::api::rights::restore_wait;
-use crate::enroll::{end_split_block, split_block};
+use crate::api::rights::gate::{self, Purpose};
+use crate::enroll::end_split_block;
 use crate::host::RequiredRight;
 use crate::node::{Clock, Consistency};
 use crate::sidecar::http::body::RequestBody;
@@ -100,7 +100,9 @@ pub(super) async fn reserve(context: &Context, account: &Account) -> Result<Room
 /// Reads all records at one revision.
 pub(super) async fn collect(context: &Context) -> Result<(Collected, StoreVersion), ApiError> {
     // An empty backup would push a good one out of its directory.
-    restore_wait::check(&context.node).await?;
+    if context.node.view().machine.awaits_restore() {
+        gate::check(context, Purpose::Application).await?;
+    }
 
     let mut query = RangeQuery {
         selection: Selection::Prefix(Bytes::new()),
@@ -322,9 +324,7 @@ impl Upload {
     /// Keeps a pause or a drain for a cluster that serves nothing until this restore. The operators
     /// of a running cluster know better than a backup what may run.
     fn keep(&mut self, exclusion: BackupExclusion) -> Result<(), ApiError> {
-        let node = &self.context.node;
-        let awaits_restore = node.view().machine.awaits_restore();
-        if !awaits_restore && split_block(node).is_none() {
+        if self.context.node.gate() == Gate::Open {
             return Ok(());
         }
         self.exclusion_bytes += size_of::<BackupExclusion>()

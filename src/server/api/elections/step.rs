@@ -13,7 +13,6 @@ use crate::api::context::Context;
 use crate::api::queues::agent_grants::owner_of;
 use crate::api::queues::new_lease::listed_pid;
 use crate::api::rights::permit::use_queue;
-use crate::api::rights::split::check_not_split;
 use crate::host::Caller;
 use crate::node::Clock;
 use crate::sidecar::candidate::{PARAMETERS, requested_step};
@@ -45,29 +44,29 @@ pub(crate) async fn request_step(context: &Arc<Context>, request: ApiRequest) ->
         wait: params.duration("wait")?.unwrap_or_default(),
     };
 
-    let admitted = admit(&campaign, request.body);
+    let body_checked = check_no_body(&campaign, request.body);
     match order {
         Some(order) => {
-            admitted.await?;
+            body_checked.await?;
             Relayed::new(&campaign, order).serve(step).await
         }
         None => {
             // A `DELETE` counts from here on, even while the body is on its way.
             let local = Local::open(&campaign, step.arrived);
-            admitted.await?;
+            body_checked.await?;
             local.serve(step).await
         }
     }
     .map_err(|error| campaign.with_leader(error))
 }
 
-async fn admit(campaign: &Campaign<'_>, body: RequestBody) -> Result<(), ApiError> {
+async fn check_no_body(campaign: &Campaign<'_>, body: RequestBody) -> Result<(), ApiError> {
     // An `id` in a body must not be ignored, because two threads would then be one candidate.
     let body = body::read(body, campaign.context.options.request_bytes_max, "the body").await?;
     if !matches!(body.trim_ascii(), b"" | b"{}") {
         return Err(ApiError::invalid("this request has no body: put its parameters in the query"));
     }
-    check_not_split(campaign.context).await.map_err(|error| campaign.with_leader(error))
+    Ok(())
 }
 
 fn step_request(

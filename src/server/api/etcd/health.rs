@@ -13,7 +13,7 @@ use super::call::{Call, Requests, ResponseSender, VERSION};
 use super::wire::fault::{Fault, STOPPED};
 use super::wire::json::json_response;
 use super::wire::messages::{HealthCheckRequest, HealthCheckResponse};
-use crate::api::rights::restore_wait;
+use crate::api::rights::gate;
 use crate::node::Topic;
 
 const SERVING: i32 = 1;
@@ -54,8 +54,8 @@ pub(super) fn information(call: &Call, target: &Uri) -> Response<Body> {
 }
 
 fn why_outdated(call: &Call) -> Option<String> {
-    if restore_wait::is_certain(&call.context.node) {
-        return Some(restore_wait::REASON.to_owned());
+    if gate::surely_awaits_restore(&call.context.node) {
+        return Some(gate::AWAITS_RESTORE.to_owned());
     }
     match call.context.node.status().replica.why_outdated()? {
         RequestError::Unavailable(reason) => Some(reason.to_string()),

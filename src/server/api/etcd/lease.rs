@@ -20,7 +20,6 @@ use super::wire::messages::{
 };
 use crate::api::locks::timed::extend_renewed;
 use crate::api::queues::new_lease::new_lease;
-use crate::api::rights::split::check_not_split;
 use crate::host::RequiredRight;
 use crate::node::{Consistency, Topic};
 
@@ -53,9 +52,6 @@ pub(super) async fn grant_lease(
         return Err(LEASE_TOO_LONG);
     }
     alarm::check_growth(call)?;
-
-    // Clients make their locks from leases and transactions.
-    check_not_split(&call.context).await.map_err(|_| super::wire::fault::SPLIT_CLUSTER)?;
 
     let lease = NewLease { ttl, ..new_lease(&call.client.caller, None, Bind::None, None, None)? };
     // Clients may request the same id again after its end, which a numbered lease forbids.

@@ -34,4 +34,5 @@ mod wire;
 
 pub(super) use alarm::alarm_note;
 pub(super) use call::Client;
+pub use server::etcd_paths;
 pub(super) use server::serve_connection;

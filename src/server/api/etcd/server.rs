@@ -24,7 +24,7 @@ use super::wire::authority::AnyAuthority;
 use super::wire::fault::{AUTH_OFF, Fault, NO_LEADER, PERMISSION_DENIED, WEB_PAGE, http_status};
 use super::{alarm, cluster, health, kv, lease, lock, range, snapshot, txn, watch as watches};
 use crate::api::context::Context;
-use crate::api::rights::{old_format, restore_wait};
+use crate::api::rights::gate::{self, Purpose};
 use crate::host::Denied;
 use crate::sidecar::http::body::RequestBody;
 use crate::sidecar::http::connection::Phase;
@@ -111,6 +111,11 @@ const METHODS: &[Method] = methods! {
         "Health/Watch"           "health/watch"                    stream health::watch;
     }
 };
+
+/// Returns the path of each method in the JSON gateway, without its version.
+pub fn etcd_paths() -> impl Iterator<Item = &'static str> {
+    METHODS.iter().map(|method| method.path)
+}
 
 /// The methods by their names and by their paths.
 static BY_NAME: LazyLock<BTreeMap<&'static str, &'static Method>> =
@@ -245,7 +250,6 @@ async fn respond(call: Call, request: Request<Incoming>) -> Response<Body> {
         return refuse(&call, request, fault);
     };
 
-    call.context.services.enrolment.until_split_is_decided().await;
     let metrics = Arc::clone(&call.context.metrics);
     let start = Instant::now();
     let response = match check_available(&call, method).await {
@@ -266,8 +270,7 @@ async fn check_available(call: &Call, method: &Method) -> Result<(), Fault> {
     call.check_leader().await?;
     let service = method.path.split('/').next();
     if !matches!(service, Some("auth" | "cluster" | "health" | "maintenance")) {
-        old_format::check(&call.context.node).await?;
-        restore_wait::check(&call.context.node).await?;
+        gate::check(&call.context, Purpose::Application).await?;
     }
     Ok(())
 }

@@ -25,12 +25,11 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use quorumd_client::messages::health::HealthProblem;
-use quorumd_engine::replica::{RequestError, UnavailableReason};
+use quorumd_engine::replica::{Gate, RequestError, UnavailableReason};
 
 use crate::api::context::Context;
-use crate::api::rights::restore_wait;
-use crate::api::rights::split::check_not_split;
-use crate::node::NodeStatus;
+use crate::api::rights::gate::{self, Purpose};
+use crate::node::{Node, NodeStatus};
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::text;
@@ -49,9 +48,13 @@ pub(super) fn alive() -> Response<Body> {
 /// `GET /readyz`: succeeds if there is a leader and this node has caught up with it.
 pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
     check_ready(&context.node.status())?;
-    check_not_split(context).await?;
-    restore_wait::check(&context.node).await?;
+    gate::check(context, Purpose::Application).await?;
     Ok(text("ready\n", HeaderValue::from_static("text/plain; charset=utf-8")))
+}
+
+/// Returns true if applications get keys and locks from this node.
+pub(super) fn serves(node: &Node, status: &NodeStatus) -> bool {
+    check_ready(status).is_ok() && node.gate() == Gate::Open
 }
 
 /// Decides readiness for `/readyz`, the status and the metrics.

@@ -9,19 +9,13 @@ use std::time::{Duration, Instant};
 use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
 
-use super::check_ready;
-use crate::enroll::split_block;
+use super::serves;
 use crate::node::split_brain::rivals::revision_to_remember;
 use crate::node::{Node, NodeStatus, REPLACED_FILE, RIVAL_REVISION_FILE, Topic, sleep_at_most};
 
 const GUIDE: &str = "see \"Two clusters are running\" in docs/operations/recovery.md";
 /// How soon hellos show that the cluster has been blocked or restored.
 const INTERVAL: Duration = Duration::from_secs(2);
-
-/// Returns true if applications get keys and locks from this node.
-fn serves(node: &Node, status: &NodeStatus) -> bool {
-    check_ready(status).is_ok() && split_block(node).is_none() && !node.awaits_restore()
-}
 
 /// Makes the hellos of this node say whether it serves. Runs as long as the API is served.
 pub(in crate::api) async fn claim_service(node: &Node) -> Infallible {

@@ -10,7 +10,7 @@ use quorumd_client::messages::{
     CertificateView, HealthNote, HexId, Incarnation, LinkView, MemberView, NodeRole, NodeState,
     SnapshotView, StatusAnswer, StorageView,
 };
-use quorumd_engine::replica::{Role, SnapshotPhase, SnapshotStatus};
+use quorumd_engine::replica::{Gate, Role, SnapshotPhase, SnapshotStatus};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::oneshot;
 
@@ -22,7 +22,7 @@ use crate::api::context::services::Services;
 use crate::api::context::views::{member_views, node_name};
 use crate::api::rights::permit::read_prefix;
 use crate::api::services::{behind, departed};
-use crate::enroll::{has_left, split_block};
+use crate::enroll::has_left;
 use crate::node::{Expiry, ExpiryKind, Node, NodeStatus, PeerStatus, StartPhase, StartStatus};
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
@@ -52,8 +52,7 @@ pub(super) fn status_of(services: &Services, observations: &Observations) -> Sta
     let status = host.node().current_status();
     let mut view = status_view(host.node(), &status);
     view.bound_processes = host.bindings().processes() as u64;
-    view.ready &= split_block(host.node()).is_none();
-    view.ready &= !host.node().awaits_restore();
+    view.ready &= status.gate == Gate::Open;
     view.health = symptoms::of_host(services, &status, observations);
 
     let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };

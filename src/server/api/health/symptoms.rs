@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use quorumd_base::Span;
 use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
-use quorumd_engine::replica::Role;
+use quorumd_engine::replica::{Gate, Role};
 use quorumd_engine::state::EpochStart;
 
 use super::agent_report::AgentReport;
@@ -18,9 +18,8 @@ use crate::api::context::services::Services;
 use crate::api::context::views::node_name;
 use crate::api::etcd::alarm_note;
 use crate::api::members::change_waits;
-use crate::api::rights::restore_wait;
+use crate::api::rights::gate;
 use crate::api::services::reboots::RebootReport;
-use crate::enroll::split_block;
 use crate::node::{Clock, ExpiryKind, Node, NodeStatus, PeerStatus};
 
 /// A jump can put the numbers ten seconds ahead of the clock, which is over before anybody acts.
@@ -76,8 +75,10 @@ pub(in crate::api) fn of_host(
     let unknown = rules.list().filter_map(|rule| rule.unknown.as_ref());
     notes.extend(unknown.map(|detail| HealthCode::AccessUnknown.note(detail)));
 
-    notes.extend(split_block(host.node()).map(|detail| HealthCode::SplitCluster.note(detail)));
-    notes.extend(restore_wait::note(host.node()));
+    if let Gate::Blocked(reason) = &status.gate {
+        notes.push(HealthCode::SplitCluster.note(reason.to_string()));
+    }
+    notes.extend(gate::surely_awaits_restore(host.node()).then(awaits_restore));
     if let Some(reasons) = &*reload_refused.borrow() {
         let reasons = reasons.replace('\n', "; ");
         let detail = format!("configuration not reloaded, still using the previous one: {reasons}");
@@ -115,13 +116,21 @@ fn full_disk_consequence(status: &NodeStatus) -> &'static str {
     }
 }
 
+fn awaits_restore() -> HealthNote {
+    HealthCode::AwaitsRestore.note(format!(
+        "{}; first check that the voters' volumes are mounted: if the old data still exists, do \
+         not restore, but stop the daemons and mount the volumes; if there is neither data nor a \
+         backup, see \"Without a backup\" in docs/operations/recovery.md",
+        gate::AWAITS_RESTORE
+    ))
+}
+
 /// Says why this node is not ready, unless it is behind, which has a note of its own.
 fn why_not_ready(status: &NodeStatus) -> Option<String> {
-    if status.replica.has_old_format() {
+    if let Gate::OldFormat(format) = status.gate {
         Some(format!(
-            "this node serves nothing while its data has the old format {}: it has to catch up, \
-             or more members have to run with an upgraded version",
-            status.replica.format
+            "this node serves nothing while its data has the old format {format}: it has to catch \
+             up, or more members have to run with an upgraded version"
         ))
     } else if status.replica.leader.is_none() {
         Some("this node is not ready without a leader".to_owned())
@@ -164,7 +173,7 @@ fn of_node(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     }
 
     if status.replica.leader.is_none() {
-        let detail = if status.replica.has_old_format() {
+        let detail = if matches!(status.gate, Gate::OldFormat(_)) {
             "no leader is known"
         } else {
             "no leader is known: writes and linearizable reads wait, local reads work, and \

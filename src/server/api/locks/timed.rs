@@ -106,7 +106,7 @@ impl Attempt {
             if self.caller.is_closed() {
                 return Ok(None);
             }
-            node.view().check_not_blocked()?;
+            node.view().gate.check_not_blocked()?;
             // The lock would be granted without this node knowing, and block all others.
             if let Some(error) = node.status().replica.why_behind() {
                 return Err(error.into());

@@ -21,7 +21,6 @@ use crate::api::queues::agent_grants::{
 };
 use crate::api::queues::new_lease::{listed_pid, new_lease};
 use crate::api::rights::permit::{Requester, use_queue};
-use crate::api::rights::split::check_not_split;
 use crate::host::Caller;
 use crate::node::Clock;
 use crate::sidecar::http::body;
@@ -64,7 +63,6 @@ pub(super) async fn acquire(context: &Arc<Context>, request: ApiRequest) -> ApiR
     timed.worker = agents_worker;
     timed.owner = agents_owner;
 
-    check_not_split(context).await?;
     if let Some(token) = extended {
         check_extension(context, &permit.requester(timeout), &queue, token).await?;
         timed = timed.extending(token);

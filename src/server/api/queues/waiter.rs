@@ -39,7 +39,6 @@ use super::validity::valid_for;
 use crate::api::context::Context;
 use crate::api::context::views::named_holders;
 use crate::api::rights::permit::{AccessPermit, Requester};
-use crate::api::rights::split::check_not_split;
 use crate::api::tables::bound::ReleaseGuard;
 use crate::host::{Caller, Process, Subject};
 use crate::node::{Clock, Consistency, Topic};
@@ -260,7 +259,6 @@ async fn enter(
     request: QueueRequest,
     permit: AccessPermit,
 ) -> Result<(Waiting, ReleaseGuard, Revision), ApiError> {
-    check_not_split(context).await?;
     let named = request.lease.map(|lease| LeaseId(lease.0));
     let started = Instant::now();
     let (holder, process) = holder(context, &head, &request)?;
@@ -550,7 +548,7 @@ impl Waiting {
         let mut changes: Option<Changes> = None;
         loop {
             let seen = self.observe();
-            self.context.node.view().check_not_blocked()?;
+            self.context.node.view().gate.check_not_blocked()?;
             match seen.standing {
                 Standing::Held(_) | Standing::NeedsRenewal => return Ok(None),
                 Standing::Lost(Loss::Released) => return Err(ApiError::not_held(RELEASED)),

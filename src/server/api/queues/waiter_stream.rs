@@ -107,7 +107,7 @@ impl Waiting {
         loop {
             let now = Instant::now();
             let seen = self.observe();
-            self.context.node.view().check_not_blocked()?;
+            self.context.node.view().gate.check_not_blocked()?;
             let ahead = match seen.standing {
                 Standing::Waiting(ahead) => ahead,
                 Standing::NeedsNewToken => {

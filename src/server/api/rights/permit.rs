@@ -113,8 +113,7 @@ impl Context {
     ) -> Result<AccessPermit, ApiError> {
         let permit = AccessPermit { subject: subject.clone(), wanted };
         self.check(&permit)?;
-        super::split::check_keys(self, &permit.wanted)?;
-        super::restore_wait::check_keys(&self.node, &permit.wanted)?;
+        super::gate::check_keys(&self.node, &permit.wanted)?;
         Ok(permit)
     }
 

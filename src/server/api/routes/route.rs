@@ -18,7 +18,8 @@ use crate::api::health::{self, cluster, metrics, status};
 use crate::api::keys::{key_log, kv, kv_list, txn, watch};
 use crate::api::leases::{lease, lease_list, takeover, user_leases};
 use crate::api::locks::{barrier, lock};
-use crate::api::rights::{access, old_format, restore_wait};
+use crate::api::rights::access;
+use crate::api::rights::gate::{self, Purpose};
 use crate::api::{backup, members, services};
 use crate::host::RequiredRight;
 use crate::sidecar::http::body;
@@ -30,19 +31,24 @@ use crate::sidecar::http::response::StoreVersion;
 use crate::sidecar::http::room::within_memory;
 use crate::sidecar::http::stream::Body;
 
-/// Who may send a request.
+/// Who may send a request, and whether it passes a closed gate (`rights/gate.rs`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Administrators.
+    /// Administrators, unless the state has an old format.
     Administrator,
-    /// Administrators, even in an old format. The route uses nothing from the store, and helps to
-    /// bring a quorum together.
+    /// Administrators, at any time. The route uses nothing from the store, and helps to bring a
+    /// quorum together.
     Rescue,
-    /// Everybody who may connect.
+    /// Everybody who may connect, at any time.
     Anyone,
-    /// Everybody whom the access rules allow to use the names in the request. The handler checks
-    /// the rules, because only the handler knows these names.
+    /// Everybody whom the access rules allow to use the names in the request, while the gate is
+    /// open. The handler checks the rules, because only the handler knows these names.
     Rules,
+    /// Like `Rules`, but administrators pass a closed gate, because their commands need the route.
+    Mixed,
+    /// Like `Rules`, but everybody passes a closed gate, so that supervisors can report that they
+    /// wait.
+    Supervision,
 }
 
 impl Access {
@@ -147,20 +153,20 @@ macro_rules! routes {
 /// Every `GET` route also serves `HEAD`.
 #[rustfmt::skip]
 pub const ROUTES: &[Route] = routes! {
-    GET    "/v1/kv/{*rest}"               Rules         Read   Again  kv::get;
-    PUT    "/v1/kv/{*rest}"               Rules         Write  Once   kv::put;
-    DELETE "/v1/kv/{*rest}"               Rules         Write  Once   kv::delete;
-    GET    "/v1/kv"                       Rules         Read   Again  kv_list::list;
-    DELETE "/v1/kv"                       Rules         Write  Once   kv::delete_prefix;
+    GET    "/v1/kv/{*rest}"               Mixed         Read   Again  kv::get;
+    PUT    "/v1/kv/{*rest}"               Mixed         Write  Once   kv::put;
+    DELETE "/v1/kv/{*rest}"               Mixed         Write  Once   kv::delete;
+    GET    "/v1/kv"                       Mixed         Read   Again  kv_list::list;
+    DELETE "/v1/kv"                       Mixed         Write  Once   kv::delete_prefix;
     GET    "/v1/log/{*rest}"              Rules         Read   Again  key_log::get;
     DELETE "/v1/log/{*rest}"              Administrator Closed Once   key_log::forget_key;
     GET    "/v1/log"                      Rules         Read   Again  key_log::get_prefix;
     GET    "/v1/diff"                     Rules         Read   Again  key_log::diff;
     DELETE "/v1/log"                      Administrator Closed Once   key_log::forget_prefix;
     GET    "/v1/jumps"                    Anyone        Read   Again  key_log::jumps;
-    POST   "/v1/txn"                      Rules         Write  Once   txn::txn;
+    POST   "/v1/txn"                      Mixed         Write  Once   txn::txn;
     GET    "/v1/watch"                    Rules         Read   Again  watch::watch;
-    GET    "/v1/leases"                   Rules         Read   Again  lease_list::list;
+    GET    "/v1/leases"                   Mixed         Read   Again  lease_list::list;
     POST   "/v1/leases"                   Rules         Write  Lease  lease::grant;
     DELETE "/v1/users/{rest}/leases"      Administrator Closed Once   user_leases::revoke;
     GET    "/v1/leases/{rest}"            Rules         Read   Again  lease_list::get;
@@ -170,11 +176,11 @@ pub const ROUTES: &[Route] = routes! {
     POST   "/v1/leases/{rest}/tether"     Rules         Closed Once   lease::tether;
     GET    "/v1/takeover"                 Rules         Read   Again  takeover::get;
     POST   "/v1/takeover"                 Rules         Hold   Once   takeover::begin;
-    GET    "/v1/locks"                    Rules         Read   Again  lock::list;
+    GET    "/v1/locks"                    Mixed         Read   Again  lock::list;
     GET    "/v1/locks/{*rest}"            Rules         Read   Again  lock::get;
     POST   "/v1/locks/{*rest}"            Rules         Lock   Lock   lock::acquire;
     DELETE "/v1/locks/{*rest}"            Rules         Hold   Unlock lock::release;
-    GET    "/v1/elections"                Rules         Read   Again  election::list;
+    GET    "/v1/elections"                Mixed         Read   Again  election::list;
     GET    "/v1/elections/{*rest}"        Rules         Read   Again  election::get;
     POST   "/v1/elections/{*rest}"        Rules         Enter  Elect  election::campaign;
     PUT    "/v1/elections/{*rest}"        Rules         Write  Once   election::proclaim;
@@ -186,12 +192,12 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/v1/barriers/{*rest}"         Rules         Read   Again  barrier::get;
     POST   "/v1/barriers/{*rest}"         Rules         Enter  Once   barrier::enter;
     DELETE "/v1/barriers/{*rest}"         Rules         Hold   Once   barrier::remove_place;
-    GET    "/v1/services"                 Rules         Closed Again  services::list;
+    GET    "/v1/services"                 Supervision   Closed Again  services::list;
     DELETE "/v1/services/{*rest}"         Administrator Closed Once   services::remove;
-    GET    "/v1/addresses/{*rest}"        Rules         Closed Again  services::addresses::list;
+    GET    "/v1/addresses/{*rest}"        Supervision   Closed Again  services::addresses::list;
     POST   "/v1/management/{*rest}"       Rules         Closed Once   management::take_step;
-    PUT    "/v1/reports/{*rest}"          Rules         Hold   Again  services::put_report;
-    DELETE "/v1/reports/{*rest}"          Rules         Hold   Again  services::delete_report;
+    PUT    "/v1/reports/{*rest}"          Supervision   Hold   Again  services::put_report;
+    DELETE "/v1/reports/{*rest}"          Supervision   Hold   Again  services::delete_report;
     GET    "/v1/status"                   Anyone        Status Again  status::status;
     GET    "/v1/cluster"                  Rescue        Closed Again  cluster::cluster;
     GET    "/v1/agents"                   Administrator Closed Again  health::agent_list::list;
@@ -219,6 +225,11 @@ pub const ROUTES: &[Route] = routes! {
     GET    "/metrics"                     Anyone        Closed Again  metrics::metrics;
     GET    "/problems/{rest}"             Anyone        Read   Again  help::problem;
 };
+
+/// Returns the method and the pattern of each route.
+pub fn route_patterns() -> impl Iterator<Item = (&'static str, &'static str)> {
+    ROUTES.iter().map(|route| (route.method.as_str(), route.pattern))
+}
 
 /// The routes of each path.
 static ROUTER: LazyLock<Router<Vec<&'static Route>>> = LazyLock::new(|| {
@@ -332,19 +343,18 @@ async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &R
         return Err(ApiError::invalid(format!("a {} request has no body", request.parts.method)));
     }
     body::check_headers(&request.parts.headers)?;
-    match route.access {
-        Access::Administrator => {
-            drop(context.permit(&request.subject, vec![RequiredRight::Admin])?);
-            old_format::check(&context.node).await?;
-        }
-        Access::Rescue => drop(context.permit(&request.subject, vec![RequiredRight::Admin])?),
-        Access::Anyone => {}
-        Access::Rules => {
-            old_format::check(&context.node).await?;
-            context.services.enrolment.until_split_is_decided().await;
-            let method = route.method.as_str();
-            restore_wait::check_route(context, &request.subject, method, route.pattern).await?;
-        }
+    if route.access.needs_admin() {
+        drop(context.permit(&request.subject, vec![RequiredRight::Admin])?);
+    }
+    let purpose = match route.access {
+        Access::Rescue | Access::Anyone => None,
+        Access::Administrator => Some(Purpose::Administration),
+        Access::Rules => Some(Purpose::Application),
+        Access::Mixed => Some(Purpose::Mixed(&request.subject)),
+        Access::Supervision => Some(Purpose::Supervision),
+    };
+    if let Some(purpose) = purpose {
+        gate::check(context, purpose).await?;
     }
 
     let trace = Trace::begin(&context.node, &request, route);

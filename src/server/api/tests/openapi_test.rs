@@ -44,7 +44,7 @@ fn the_description_has_exactly_the_routes_of_the_daemon() {
         let access = match route.access {
             Access::Administrator | Access::Rescue => "administrator",
             Access::Anyone => "anyone",
-            Access::Rules => "rules",
+            Access::Rules | Access::Mixed | Access::Supervision => "rules",
         };
         (without_names(route.pattern), route.method.to_string(), access.to_owned())
     };

@@ -3,8 +3,6 @@
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorumd_base::{DRAINED_KEY, Index, Revision, Span, WallMillis, log};
@@ -25,19 +23,11 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Blocks the cluster if it turns out to be a second one. Returns when it no longer can.
 /// Drops `undecided` when a cluster with another CA would have dialed.
-pub(crate) async fn watch(
-    node: Node,
-    undecided: Option<watch::Sender<()>>,
-    was_split: Arc<AtomicBool>,
-) {
-    tokio::join!(watch_lone_node(&node, undecided, &was_split), watch_declared(&node, &was_split));
+pub(crate) async fn watch(node: Node, undecided: Option<watch::Sender<()>>) {
+    tokio::join!(watch_lone_node(&node, undecided), watch_declared(&node));
 }
 
-async fn watch_lone_node(
-    node: &Node,
-    mut undecided: Option<watch::Sender<()>>,
-    was_split: &AtomicBool,
-) {
+async fn watch_lone_node(node: &Node, mut undecided: Option<watch::Sender<()>>) {
     let mut previous = LoneVerdict::AwaitDial;
     loop {
         let status = node.status();
@@ -59,7 +49,6 @@ async fn watch_lone_node(
             LoneVerdict::AwaitDial | LoneVerdict::AwaitLookup => {}
             LoneVerdict::Serve => drop(undecided.take()),
             LoneVerdict::Block { dialer } => {
-                was_split.store(true, Ordering::SeqCst);
                 // The key stays after `undrain` or a restore, so that a node is blocked only once.
                 let seen = drained(node);
                 let was_blocked = seen.revision != Revision(0);
@@ -75,14 +64,15 @@ async fn watch_lone_node(
     }
 }
 
-async fn watch_declared(node: &Node, was_split: &AtomicBool) {
+async fn watch_declared(node: &Node) {
     let Some(first_epoch) = node.first_epoch() else { return };
+    let mut was_blocked = false;
     loop {
         // Read the record first, and then the epoch, uncached. If the epoch predates a restore, so
         // does `seen`, and `end_split_block` makes the block fail.
         let seen = drained(node);
         // Any member may have blocked the cluster, and this one may learn of that much later.
-        was_split.fetch_or(seen.record.split.is_some(), Ordering::SeqCst);
+        was_blocked |= seen.record.split.is_some();
         let status = node.current_status();
         let facts = Declared {
             first_epoch,
@@ -94,9 +84,8 @@ async fn watch_declared(node: &Node, was_split: &AtomicBool) {
         };
 
         match facts.verdict(WallMillis(now_ms(node))) {
-            DeclaredVerdict::Block if !was_split.load(Ordering::SeqCst) => {
-                let is_blocked = block(node, seen, declared_reason(&status.name)).await;
-                was_split.fetch_or(is_blocked, Ordering::SeqCst);
+            DeclaredVerdict::Block if !was_blocked => {
+                was_blocked = block(node, seen, declared_reason(&status.name)).await;
             }
             DeclaredVerdict::Block | DeclaredVerdict::Serve => {}
             DeclaredVerdict::Established => return,
@@ -113,9 +102,9 @@ fn lone_node_reason(dialer: IpAddr, name: &str) -> String {
     format!(
         "{}. So it serves no keys, locks, services or jobs. To make it that member again, remove \
          its configuration and data, and join with a token from `quorumctl token create --replace \
-         {name}`. If the other cluster is gone for good, restore a backup or run {}",
+         {name}`. If the other cluster is gone for good, restore a backup or run \
+         `quorumctl undrain {name}` here",
         describe_dialer(dialer, name),
-        undrain(name)
     )
 }
 
@@ -124,21 +113,14 @@ fn declared_reason(name: &str) -> String {
         "this cluster has just bootstrapped itself at the addresses of an older one with the same \
          secret. So it serves no keys, locks, services or jobs. Stop its daemons, and mount the \
          old volumes or move the new data away. If the older cluster should go, stop it, and \
-         restore a backup or run {}",
-        undrain(name)
+         restore a backup or run `quorumctl undrain {name}` here"
     )
 }
 
-/// Returns the end of a block's reason, which names the host that the block has drained.
-fn undrain(name: &str) -> String {
-    format!("`quorumctl undrain {name}`")
-}
-
-/// Drains this node, and records why the cluster is blocked. Returns false if that has failed, as
-/// when the record has been written since it was `seen`.
+/// Records why the cluster is blocked. Returns false if that has failed, as when the record has been
+/// written since it was `seen`.
 async fn block(node: &Node, seen: Stored<Drained>, reason: String) -> bool {
     let Stored { record: mut drained, revision } = seen;
-    drained.hosts.insert(node.status().name.clone(), now_ms(node));
     drained.split = Some(reason.clone());
 
     let change = Change::default().only_if(DRAINED_KEY, revision).put(DRAINED_KEY, &drained);
@@ -179,16 +161,15 @@ pub(crate) async fn end_split_block(
     }
 }
 
-/// Takes the block out of a record, with the drain that belongs to it unless that `stays`.
+/// Takes the block out of a record.
+///
+/// Up to 0.8.0, a node stored a drain of itself with its block, and ended the reason with its name.
+/// That drain goes too, unless it `stays`. No reason of this version ends like that.
 pub(crate) fn remove_split_block(record: &mut Drained, stays: impl Fn(&str) -> bool) {
     if let Some(reason) = record.split.take() {
-        record.hosts.retain(|host, _| stays(host) || !reason.ends_with(&undrain(host)));
+        let is_of_block = |host: &str| reason.ends_with(&format!("`quorumctl undrain {host}`"));
+        record.hosts.retain(|host, _| stays(host) || !is_of_block(host));
     }
-}
-
-/// Returns why this node serves no keys and grants no locks, if it is blocked.
-pub(crate) fn split_block(node: &Node) -> Option<String> {
-    drained(node).record.split
 }
 
 /// Says that a member of another cluster dials this node, if one does.
@@ -206,4 +187,23 @@ fn age(status: &NodeStatus) -> Duration {
     let created = block_in_place(|| file.metadata());
     let age = created.and_then(|it| it.created()).ok().and_then(|at| at.elapsed().ok());
     age.unwrap_or_default().max(status.uptime.as_duration())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Drained, declared_reason, lone_node_reason, remove_split_block};
+
+    #[test]
+    fn only_a_block_of_an_earlier_version_takes_a_drain_with_it() {
+        for (reason, remaining) in [
+            (declared_reason("q1"), 2),
+            (lone_node_reason([10, 0, 0, 2].into(), "q1"), 2),
+            ("restore a backup or run `quorumctl undrain q1`".to_owned(), 1),
+        ] {
+            let hosts = [("q1".to_owned(), 1), ("q2".to_owned(), 1)].into();
+            let mut record = Drained { hosts, split: Some(reason) };
+            remove_split_block(&mut record, |_| false);
+            assert_eq!((record.split, record.hosts.len()), (None, remaining));
+        }
+    }
 }

@@ -20,7 +20,7 @@ use quorumd_base::{
     Index, Instant, LeaseId, NodeId, Priority, Revision, Span, limits, lock, read_lock,
 };
 use quorumd_engine::replica::{
-    Event, Polls, Promise, RequestError, Submitter, Ticket, UnavailableReason, View,
+    Event, Gate, Polls, Promise, RequestError, Submitter, Ticket, UnavailableReason, View,
 };
 use quorumd_engine::state::{Fence, IdempotencyKey, Operation, Outcome, Refusal};
 use quorumd_engine::watch::{Cursor, MessageCache, WatchError, WatchRequest};
@@ -211,11 +211,10 @@ impl Node {
         Arc::clone(&read_lock(&self.shared.status))
     }
 
-    /// Returns true if the state still waits for a backup. The caller must not hold the view.
-    pub(crate) fn awaits_restore(&self) -> bool {
-        // The wait never returns, so requests contend for the view only while it lasts.
-        let did_wait = read_lock(&self.shared.status).awaits_restore;
-        did_wait && self.view().machine.awaits_restore()
+    /// Returns whether the cluster may serve.
+    pub(crate) fn gate(&self) -> Gate {
+        // Each change is in the status before any caller learns of it.
+        read_lock(&self.shared.status).gate.clone()
     }
 
     /// Returns the latest status, with the store as it is now: it includes every write that this

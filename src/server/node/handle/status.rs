@@ -1,7 +1,7 @@
 //! The status of a node: a copy that is refreshed regularly.
 
 use quorumd_base::{Epoch, NodeId, Revision, Span};
-use quorumd_engine::replica::{MemberStatus, ReplicaStatus};
+use quorumd_engine::replica::{Gate, MemberStatus, ReplicaStatus};
 use quorumd_engine::wire::HelloRefusal;
 
 use crate::peer::{PeerError, PeerStatus};
@@ -24,8 +24,8 @@ pub struct NodeStatus {
     pub compact_revision: Revision,
     /// The epoch of the revisions. It changes when `quorumd recover` starts a new history.
     pub epoch: Epoch,
-    /// True if the state on this node still waits for a backup.
-    pub awaits_restore: bool,
+    /// Whether the state on this node may be served.
+    pub gate: Gate,
     /// Memory used by the current keys and values, in bytes.
     pub live_bytes: u64,
     /// Memory used by all retained versions, in bytes.

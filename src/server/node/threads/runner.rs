@@ -435,7 +435,7 @@ pub(super) fn collect(
         revision: machine.revision(),
         compact_revision: machine.compact_revision(),
         epoch: machine.epoch(),
-        awaits_restore: machine.awaits_restore(),
+        gate: view.gate.clone(),
         live_bytes: machine.live_bytes(),
         history_bytes: machine.history_bytes(),
         event_bytes: view.history.bytes(),

@@ -78,13 +78,21 @@ fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
         let metrics = crate::support::http::get(&first.socket, "/metrics").body;
         assert!(String::from_utf8(metrics).unwrap().contains("\nquorumd_ready 0\n"));
         assert!(expect(5, &run(first, "lock l --wait 0s -- true")).contains("another CA"));
-        assert!(expect(4, &run(first, "elect e --wait 0s -- true")).contains("drained"));
+        assert!(expect(5, &run(first, "elect e --wait 0s -- true")).contains("another CA"));
         until_problem(other, "peer_unreachable", "second cluster");
         wait_until("the old cluster works", || {
             run(other, "lock l -- true").status.success().then_some(())
         });
 
-        expect(0, &run(first, &remedy));
+        if remedy.starts_with("backup") {
+            // The block is no drain, so its end lifts none.
+            expect(0, &run(first, "drain web1"));
+            expect(0, &run(first, &remedy));
+            assert!(expect(4, &run(first, "elect e --wait 0s -- true")).contains("drained"));
+        } else {
+            expect(3, &run(first, "undrain typo"));
+        }
+        expect(0, &run(first, "undrain web1"));
         expect(0, &run(first, "elect e -- true"));
         first.put("color", "red").expect(201);
         assert!(expect(0, &run(first, "status")).contains("note: 127.0.0.1 has another CA"));

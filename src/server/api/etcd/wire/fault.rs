@@ -62,8 +62,6 @@ pub(crate) const NO_LEADER: Fault = fault(Code::Unavailable, "etcdserver: no lea
 pub(crate) const NOBODY_ELECTED: Fault = fault(Code::Unknown, "election: no leader");
 pub(crate) const PERMISSION_DENIED: Fault =
     fault(Code::PermissionDenied, "etcdserver: permission denied");
-pub(crate) const SPLIT_CLUSTER: Fault =
-    fault(Code::Unavailable, "etcdserver: this node is a second cluster: see `quorumctl status`");
 pub(crate) const STOPPED: Fault = fault(Code::Unavailable, "etcdserver: server stopped");
 pub(crate) const TIMED_OUT: Fault = fault(Code::DeadlineExceeded, "etcdserver: request timed out");
 pub(crate) const TOO_LARGE: Fault =
