@@ -12,6 +12,7 @@
 //! | [`wire`] | the encoding of everything that is stored or sent to another daemon |
 //! | [`storage`] | the write-ahead log and the saved state |
 //! | [`replica`] | one member of the cluster, which connects all of these |
+//! | [`split_brain`] | whether another cluster or daemon runs in place of this one |
 //!
 //! Start at [`replica`], then read [`raft`] and [`state::StateMachine::apply`].
 
@@ -22,6 +23,7 @@
 pub(crate) mod fixtures;
 pub mod raft;
 pub mod replica;
+pub mod split_brain;
 pub mod state;
 pub mod storage;
 pub mod watch;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use quorumd_base::{ClusterId, Epoch, Index, NodeId, Term};
 use quorumd_engine::raft::{Member, Membership};
+use quorumd_engine::split_brain::HostTime;
 use quorumd_engine::wire::{ClaimedState, FORMAT, Genesis};
 
 const CLUSTER: ClusterId = ClusterId(1);
@@ -37,4 +38,9 @@ pub(crate) fn member_state() -> ClaimedState {
         last_index: Index(1),
         membership: Index(0),
     }
+}
+
+/// Returns the clocks of a host in a second of the test.
+pub(crate) fn host_time_at(second: u64) -> HostTime {
+    HostTime { kernel: 1, uptime_ms: second * 1_000, wall_ms: 1_800_000_000_000 + second * 1_000 }
 }

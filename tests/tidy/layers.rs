@@ -24,6 +24,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("engine/wire", "engine::raft engine::state"),
     ("engine/storage", "engine::raft engine::state engine::wire"),
     ("engine/replica", "engine"),
+    ("engine/split_brain", "engine::raft engine::state engine::wire"),
     ("client/messages", ""),
     ("client", "support::os"),
     ("supervisor", "support client"),
@@ -38,7 +39,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("server/sidecar", "support client::messages engine::state engine::watch engine::replica \
         server::node server::host"),
     ("server/api", "support client::messages engine::state engine::watch engine::replica \
-        engine::wire::Backup* engine::wire::BOLT_* \
+        engine::split_brain engine::wire::Backup* engine::wire::BOLT_* \
         server::pki::agent_key server::pki::Urgency server::peer::transport \
         server::node server::enroll server::host server::telemetry server::sidecar"),
     // Of a member's API, an agent needs only the table of routes.
@@ -59,7 +60,7 @@ const LAYERS: &[(&str, &str)] = &[
 const SERVER_FOLDERS: &[&str] = &[
     "pki",
     "peer/transport", "peer",
-    "node/process", "node/split_brain", "node/identity", "node/handle", "node/threads", "node",
+    "node/process", "node/identity", "node/handle", "node/threads", "node",
     "enroll/state", "enroll/members", "enroll/certificates", "enroll",
     "host",
     "telemetry",

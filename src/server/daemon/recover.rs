@@ -17,6 +17,7 @@ use anyhow::{Context as _, anyhow};
 use quorumd_base::ClusterId;
 use quorumd_client::messages::Incarnation;
 use quorumd_engine::replica::{LastMember, MemberRole, RecoverError, StateSummary};
+use quorumd_engine::split_brain::outages::EVIDENT_AFTER;
 use quorumd_engine::state::{EpochStart, Row, RowKey, StateMachine};
 use quorumd_engine::storage::{
     Identity, RaftStore, RecoveredLog, StateStore, StorageError, check, finish_install,
@@ -27,7 +28,6 @@ use super::files::check::read;
 use super::process::exit::{ExitCode, Failure, print_line, report_result};
 use super::run::lock_data_dir;
 use crate::config::Config;
-use crate::node::split_brain::outages::EVIDENT_AFTER;
 use crate::node::{Clock, record_recovery, refuse_diverged, resume_outages};
 
 /// The command line options of `quorumd recover`.

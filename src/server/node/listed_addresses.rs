@@ -10,15 +10,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumd_base::limits;
 use quorumd_engine::replica::Role;
+use quorumd_engine::split_brain::rivals::Age;
 use quorumd_engine::wire::{HelloAnswer, HelloRefusal, Overlap};
 use tokio::task::JoinSet;
 
-use super::split_brain::rivals::Age;
-use super::{Node, sleep_at_most};
+use super::{Clock, Node, sleep_at_most};
 use crate::peer::{Origin, identify, resolve};
 
 /// Half of the time for which an empty node listens before a bootstrap.
@@ -85,7 +85,7 @@ impl Node {
         for response in dials.join_all().await.into_iter().flatten() {
             if let HelloAnswer::Rival { claim } = &response {
                 let rivals = &mut introducer.peer_auth.encounters().rivals;
-                rivals.record(name, claim, Age::MayBeNew, Instant::now());
+                rivals.record(name, claim, Age::MayBeNew, Clock.instant());
             }
             is_other |= matches!(
                 response,
@@ -147,7 +147,7 @@ impl ListedAddresses {
             .peer_auth
             .encounters()
             .stranger
-            .set(name.clone(), Instant::now());
+            .set(name.clone(), Clock.instant());
         // The other cluster may be granting locks, so it learns of each further name at once.
         if self.taken.insert(name.clone()) {
             self.dial(name);

@@ -3,13 +3,13 @@
 //! Such a voter refuses the originals, and does not dial them. But it responds to a probe with its
 //! claim. If it serves while it refuses the leader, it follows another leader.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumd_engine::replica::Role;
+use quorumd_engine::split_brain::rivals::Age;
 use quorumd_engine::wire::{Claim, HelloAnswer};
 
-use super::split_brain::rivals::Age;
-use super::{Node, sleep_at_most};
+use super::{Clock, Node, sleep_at_most};
 use crate::peer::{Origin, identify};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -19,12 +19,12 @@ impl Node {
     pub(super) async fn observe_misled_voter(self) {
         loop {
             sleep_at_most(INTERVAL).await;
-            let Some(name) = self.encounters().misled.get(Instant::now()).cloned() else {
+            let Some(name) = self.encounters().misled.get(Clock.instant()).cloned() else {
                 continue;
             };
             if let Some(claim) = self.probe_unlinked(&name).await {
                 let rivals = &mut self.shared.introducer.peer_auth.encounters().rivals;
-                rivals.record(&name, &claim, Age::Established, Instant::now());
+                rivals.record(&name, &claim, Age::Established, Clock.instant());
             }
         }
     }

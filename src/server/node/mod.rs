@@ -2,7 +2,7 @@
 //!
 //! This folder moves bytes and wakes tasks. It decides nothing that could lose, duplicate or
 //! mislabel a request. Start at `start.rs`, which finds the node's cluster (`identity/`), starts
-//! the `threads/` of this table, and returns a `handle/`. `split_brain/` judges other clusters.
+//! the `threads/` of this table, and returns a `handle/`.
 //!
 //! | thread or task | owns | input | ends |
 //! |---|---|---|---|
@@ -43,7 +43,6 @@ mod outage_file;
 mod process;
 mod recovery_files;
 mod rival_revision;
-pub(crate) mod split_brain;
 mod start;
 mod threads;
 

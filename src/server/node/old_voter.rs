@@ -7,17 +7,17 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumd_base::{ClusterId, NodeId, log};
 use quorumd_engine::replica::Event;
+use quorumd_engine::split_brain::outages::Outages;
+use quorumd_engine::split_brain::replaced::{Facts, Inquiry, Verdict};
 use quorumd_engine::wire::HelloAnswer;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::recovery_files::{REPLACED_FILE, write_replaced};
-use super::split_brain::outages::Outages;
-use super::split_brain::replaced::{Facts, Inquiry, Verdict};
 use super::{Clock, Member, Node, sleep_at_most};
 use crate::peer::{Origin, identify};
 
@@ -74,7 +74,7 @@ impl Node {
         let mut hello = introducer.hello(&member.name);
         hello.to_node = Some(node);
         hello.claim =
-            introducer.peer_auth.encounters().reports.testify(hello.claim, Clock.reading());
+            introducer.peer_auth.encounters().reports.testify(hello.claim, Clock.host_time());
         let identified =
             identify(&introducer.tls.current(), socket, Origin::Recorded, &hello).await;
         identified.ok().map(|(response, _)| response)
@@ -122,7 +122,7 @@ impl Probes {
 
         let suspects = self.node.encounters().suspects;
         for (&id, member) in membership.members() {
-            let is_wanted = suspects.contains(&member.name, Instant::now())
+            let is_wanted = suspects.contains(&member.name, Clock.instant())
                 || (self.testifies && membership.is_voter(id));
             if is_wanted && id != own && self.under_way.insert(id) {
                 let (node, member) = (self.node.clone(), member.clone());
@@ -134,7 +134,7 @@ impl Probes {
     fn ended(&mut self, member: NodeId, response: Option<&HelloAnswer>) {
         self.under_way.remove(&member);
         if let Some(response) = response {
-            self.inquiry.record(member, response, Clock.reading());
+            self.inquiry.record(member, response, Clock.host_time());
             self.judge();
         }
     }
@@ -151,7 +151,7 @@ impl Probes {
             boots: peer_auth.boots_of_peers(),
         };
 
-        let testimony = match self.inquiry.verdict(&facts, Clock.reading()) {
+        let testimony = match self.inquiry.verdict(&facts, Clock.host_time()) {
             Verdict::Serve => None,
             Verdict::Testify(testimony) => Some(testimony),
             Verdict::Stop(testimony) => {

@@ -6,13 +6,13 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use quorumd_base::{Boot, NodeId, lock, log};
+use quorumd_engine::split_brain::copies::{self, Daemon, Verdict};
 use quorumd_engine::wire::HelloAnswer;
 use quorumd_support::os::random_u64;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::process::error::Ended;
-use super::split_brain::copies::{self, Daemon, Verdict};
 use super::{Member, Node};
 use crate::peer::PeerFault::{CertificateExpired, CertificateIssuer};
 use crate::peer::{Locations, NEXT_ADDRESS_AFTER, Origin, PeerError, connect, identify, with_ip};

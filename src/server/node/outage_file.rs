@@ -8,10 +8,10 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use quorumd_base::{Boot, log};
+use quorumd_engine::split_brain::outages::{NOTE_EVERY, Outages};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
-use super::split_brain::outages::{NOTE_EVERY, Outages};
 use super::{Clock, Node, Topic, sleep_at_most};
 
 const NAME: &str = "outages";
@@ -46,7 +46,7 @@ fn write(data_dir: &Path, outages: Outages, synced: Option<Outages>) -> io::Resu
 /// boot even if the process gets no further. The next boot trusts only a record of this one.
 pub(crate) fn resume_outages(data_dir: &Path, boot: Boot) {
     let Some(earlier) = read(data_dir) else { return };
-    if let Err(error) = write_or_remove(data_dir, earlier.resume(boot, Clock.reading()), None) {
+    if let Err(error) = write_or_remove(data_dir, earlier.resume(boot, Clock.host_time()), None) {
         log::warn!(%error, "cannot write the file `{NAME}` in the data directory");
     }
 }
@@ -104,7 +104,7 @@ impl Node {
             let mut outages = Outages::new(replica.boot);
             if votes {
                 outages.clone_from(&record.borrow());
-                outages.observe(replica.leader.map(|_| replica.term), Clock.reading());
+                outages.observe(replica.leader.map(|_| replica.term), Clock.host_time());
             }
             if outages != *record.borrow() {
                 record.send_replace(outages);
@@ -121,15 +121,16 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use quorumd_base::Term;
+    use quorumd_engine::split_brain::HostTime;
 
     use super::*;
-    use crate::node::process::clock::Reading;
-    use crate::node::split_brain::outages::tests::{at, led_until};
+    use crate::fixtures::host_time_at as at;
 
     #[test]
     fn the_record_outlasts_incomplete_starts_but_no_start_that_ignores_it() {
         let directory = tempfile::tempdir().unwrap();
-        let mut outages = led_until(100);
+        let mut outages = Outages::new(Boot(1));
+        outages.observe(Some(Term(1)), at(100));
         outages.observe(None, at(200));
         write(directory.path(), outages.clone(), None).unwrap();
 
@@ -147,7 +148,7 @@ mod tests {
         let mut outages = Outages::new(Boot(u64::MAX));
         for day in 1..100 {
             let wall_ms = 1_800_000_000_000 + day * 86_400_000;
-            let now = Reading { kernel: u64::MAX, uptime_ms: wall_ms, wall_ms };
+            let now = HostTime { kernel: u64::MAX, uptime_ms: wall_ms, wall_ms };
             outages.observe(Some(Term(u64::MAX)), now);
         }
 

@@ -11,13 +11,14 @@ use std::path::{Path, PathBuf};
 
 use quorumd_base::{Boot, ClusterId, NodeId, Span, Term, log};
 use quorumd_engine::replica::LastMember;
+use quorumd_engine::split_brain::HostTime;
+use quorumd_engine::split_brain::replaced::DatedReport;
 use quorumd_engine::wire::RecoveryReport;
 use quorumd_support::os::replace_file;
 use serde::{Deserialize, Serialize};
 
-use super::process::clock::{Clock, Reading};
+use super::process::clock::Clock;
 use super::process::error::StartError;
-use super::split_brain::replaced::DatedReport;
 
 const RECOVERIES: &str = "recoveries";
 pub(crate) const REPLACED_FILE: &str = "replaced";
@@ -29,9 +30,9 @@ struct Recovery {
     member: u64,
     boot: u64,
     last_term: u64,
-    at: Reading,
+    at: HostTime,
     /// The daemon's first start after `recover`.
-    started: Option<Reading>,
+    started: Option<HostTime>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,7 +63,7 @@ pub(crate) fn record_recovery(data_dir: &Path, member: &LastMember) -> io::Resul
         member: member.log().identity.node.get(),
         boot: member.log().boot.get(),
         last_term: member.all.term.get(),
-        at: Clock.reading(),
+        at: Clock.host_time(),
         started: None,
     });
 
@@ -72,7 +73,7 @@ pub(crate) fn record_recovery(data_dir: &Path, member: &LastMember) -> io::Resul
 
 /// Records `now` if this is the daemon's first start after a recovery. Returns the recoveries of
 /// this data directory, by the cluster that each has left.
-pub(super) fn record_start(data_dir: &Path, now: Reading) -> BTreeMap<ClusterId, DatedReport> {
+pub(super) fn record_start(data_dir: &Path, now: HostTime) -> BTreeMap<ClusterId, DatedReport> {
     let mut list = read_list(data_dir);
     if list.iter().any(|recovery| recovery.started.is_none()) {
         for recovery in &mut list {
@@ -131,7 +132,7 @@ pub(super) fn read_replaced(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::split_brain::outages::tests::at;
+    use crate::fixtures::host_time_at as at;
 
     #[test]
     fn only_the_first_start_after_a_recovery_is_recorded() {

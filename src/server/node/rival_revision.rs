@@ -6,14 +6,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumd_base::{Revision, log};
+use quorumd_engine::split_brain::rivals;
 use quorumd_support::os::replace_file;
 use tokio::task::spawn_blocking;
 
-use super::split_brain::rivals;
-use super::{Node, sleep_at_most};
+use super::{Clock, Node, sleep_at_most};
 
 pub(crate) const RIVAL_REVISION_FILE: &str = "rival-revision";
 /// Rivals dial no more often.
@@ -49,7 +49,7 @@ impl Node {
             sleep_at_most(INTERVAL).await;
             let (status, encounters) = (self.status(), self.encounters());
             let own = status.revision;
-            let seen = encounters.rivals.revision_ahead(own, Instant::now()).max(unsaved);
+            let seen = encounters.rivals.revision_ahead(own, Clock.instant()).max(unsaved);
             // The revision of a node that is not ready says nothing about its cluster.
             if !status.replica.ready || seen.or(encounters.rival_revision).is_none() {
                 continue;

@@ -104,7 +104,7 @@ impl Node {
         let ip_files = IpFiles::load(&options.data_dir, &options.name, members, &hints);
 
         // A start that has failed before this point has replaced no cluster.
-        let recoveries = recovery_files::record_start(&options.data_dir, Clock.reading());
+        let recoveries = recovery_files::record_start(&options.data_dir, Clock.host_time());
         peer_auth.encounters().reports.recoveries = recoveries;
 
         let stores = Stores { raft: raft_store, state: state_store, saved_bytes, identity };

@@ -1,18 +1,17 @@
 //! Describes the problems that arise when volumes go back in time, or names move to other hosts.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
 
-use crate::node::{Node, NodeStatus, PeerStatus};
+use crate::node::{Clock, Node, NodeStatus, PeerStatus};
 
 const GUIDE: &str = "see \"Volumes went back in time\" in docs/operations/recovery.md";
 const COPY_GUIDE: &str = "see \"A copy has reached a member\" in docs/operations/recovery.md";
 
 pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
-    let (encounters, now) = (node.encounters(), Instant::now());
+    let (encounters, now) = (node.encounters(), Clock.instant());
     let lost =
         lost_history(node, status).or_else(|| rolled_back(node, status, &encounters.rolled_back));
     let notes = [

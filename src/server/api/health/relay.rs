@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumd_base::NodeId;
 use quorumd_client::messages::health::HealthCode;
@@ -18,7 +18,7 @@ use super::status::links;
 use super::{identity, symptoms};
 use crate::api::context::views::node_name;
 use crate::api::members::change_waits;
-use crate::node::{Concern, ConcernKind, Node, NodeStatus, sleep_at_most};
+use crate::node::{Clock, Concern, ConcernKind, Node, NodeStatus, sleep_at_most};
 
 const REPORT_EVERY: Duration = Duration::from_secs(2);
 
@@ -54,7 +54,7 @@ fn observe(node: &Node, status: &NodeStatus) -> BTreeSet<Concern> {
     let mut concerns = BTreeSet::new();
     let mut add = |kind, member: &str| concerns.insert(Concern { kind, member: member.to_owned() });
 
-    if node.encounters().stranger.get(Instant::now()).is_some() {
+    if node.encounters().stranger.get(Clock.instant()).is_some() {
         add(ConcernKind::SecondCluster, &status.name);
     }
     if replica.lost_entry.is_none() && (replica.disk_hangs || replica.why_behind().is_some()) {

@@ -1,17 +1,19 @@
 //! Reports another cluster that serves in place of this one, and the tokens that it leaves behind.
 //!
-//! `node/split_brain/` weighs the evidence. Unless that proves this cluster replaced, both go on,
+//! `engine/split_brain/` weighs the evidence. Unless that proves this cluster replaced, both go on,
 //! because only an operator knows which one is right.
 
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
+use quorumd_engine::split_brain::rivals::revision_to_remember;
 
 use super::serves;
-use crate::node::split_brain::rivals::revision_to_remember;
-use crate::node::{Node, NodeStatus, REPLACED_FILE, RIVAL_REVISION_FILE, Topic, sleep_at_most};
+use crate::node::{
+    Clock, Node, NodeStatus, REPLACED_FILE, RIVAL_REVISION_FILE, Topic, sleep_at_most,
+};
 
 const GUIDE: &str = "see \"Two clusters are running\" in docs/operations/recovery.md";
 /// How soon hellos show that the cluster has been blocked or restored.
@@ -45,7 +47,7 @@ pub(super) fn notes(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
     if !serves(node, status) {
         return notes;
     }
-    if let Some(name) = encounters.rivals.serving(Instant::now()) {
+    if let Some(name) = encounters.rivals.serving(Clock.instant()) {
         notes.push(HealthCode::SplitBrain.note(format!(
             "two clusters serve: this one, and that of a node {name} whose address is in the \
              journal or in `voters`; decide which one to keep, and stop the daemons of the other; \

@@ -1,21 +1,21 @@
 //! Blocks a new cluster that has taken the place of another one: gathers the facts for
-//! `node/split_brain/second.rs`, and records its verdict in the store. A restore ends the block.
+//! `engine/split_brain/second.rs`, and records its verdict in the store. A restore ends the block.
 
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use quorumd_base::{DRAINED_KEY, Index, Revision, Span, WallMillis, log};
 use quorumd_client::messages::Drained;
+use quorumd_engine::split_brain::second::{
+    Declared, DeclaredVerdict, LoneNode, LoneVerdict, RESOLVED_WITHIN,
+};
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::sleep;
 
 use crate::enroll::state::store::{Change, Stored, drained, now_ms};
-use crate::node::split_brain::second::{
-    Declared, DeclaredVerdict, LoneNode, LoneVerdict, RESOLVED_WITHIN,
-};
-use crate::node::{Node, NodeStatus, sleep_at_most};
+use crate::node::{Clock, Node, NodeStatus, sleep_at_most};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How soon a member notices that another one has blocked the cluster.
@@ -80,7 +80,7 @@ async fn watch_declared(node: &Node) {
             age: age(&status),
             is_ready: status.replica.ready,
             voters: status.replica.membership.voter_names(),
-            overlap: node.encounters().overlap.get(Instant::now()).cloned(),
+            overlap: node.encounters().overlap.get(Clock.instant()).cloned(),
         };
 
         match facts.verdict(WallMillis(now_ms(node))) {

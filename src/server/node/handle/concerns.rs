@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-use std::time::Instant;
 
 use quorumd_base::{NodeId, Priority, Term, lock};
+use quorumd_engine::split_brain::encounters::Recent;
 use quorumd_engine::wire::Concern;
 
 use super::Node;
 use super::mailbox::Mail;
-use crate::node::split_brain::encounters::Recent;
+use crate::node::process::clock::Clock;
 
 type Reports = BTreeMap<NodeId, Recent<(Term, Vec<Concern>)>>;
 
@@ -19,7 +19,7 @@ pub(crate) struct ReceivedConcerns(Mutex<Reports>);
 
 impl ReceivedConcerns {
     pub(crate) fn record(&self, peer: NodeId, term: Term, concerns: Vec<Concern>) {
-        lock(&self.0).entry(peer).or_default().set((term, concerns), Instant::now());
+        lock(&self.0).entry(peer).or_default().set((term, concerns), Clock.instant());
     }
 
     /// Forgets the report of a peer that may have restarted, and would then not withdraw it.
@@ -37,7 +37,7 @@ impl Node {
 
     /// Returns what each member has lately reported in this term.
     pub(crate) fn received_concerns(&self, term: Term) -> BTreeMap<NodeId, Vec<Concern>> {
-        let now = Instant::now();
+        let now = Clock.instant();
         let mut reports = lock(&self.shared.concerns.0);
         reports.retain(|_, report| report.get(now).is_some());
         let current = reports.iter().filter_map(|(sender, report)| {

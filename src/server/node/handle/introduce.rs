@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quorumd_base::{Epoch, NodeId, Span, log};
 use quorumd_engine::raft::Member;
+use quorumd_engine::split_brain::encounters::Encounters;
 use quorumd_engine::wire::{
     Claim, ClaimedState, FORMAT_MIN, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest,
     LinkClass,
@@ -22,7 +23,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::Node;
 use crate::node::identity::peer_auth::NodePeerAuth;
-use crate::node::split_brain::encounters::Encounters;
 use crate::peer::{
     AddressHints, JoinCall, Origin, PeerAuth, PeerError, PeerFault, Search, dial_member, identify,
     with_ip,

@@ -8,6 +8,7 @@ use std::time::Instant;
 
 use quorumd_base::{Boot, Epoch, JOIN_PREFIX, NodeId, limits, lock, read_lock};
 use quorumd_engine::replica::{Beginning, KnownPeers, View};
+use quorumd_engine::split_brain::encounters::Encounters;
 use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
 
@@ -17,7 +18,6 @@ use super::continuity::Continuity;
 use super::empty_voter::{Obstacle, Signs};
 use crate::node::process::clock::Clock;
 use crate::node::process::error::Ended;
-use crate::node::split_brain::encounters::Encounters;
 use crate::peer::{LinkChange, Marks, PeerAuth, is_probe};
 
 /// Decides about connections of one node, before and after the node belongs to a cluster.
@@ -152,7 +152,7 @@ impl NodePeerAuth {
 
     /// Makes `node/old_voter.rs` ask the member `name` about a recovery.
     fn suspect(&self, name: &str) {
-        if self.encounters().suspects.add(name, Instant::now()) {
+        if self.encounters().suspects.add(name, Clock.instant()) {
             self.suspect_found.notify_one();
         }
     }
@@ -171,13 +171,13 @@ impl NodePeerAuth {
         if hello.claim.recovery.is_some() {
             self.suspect(&hello.name);
         }
-        self.encounters().reports.respond(&hello.claim, own, response, Clock.reading())
+        self.encounters().reports.respond(&hello.claim, own, response, Clock.host_time())
     }
 
     /// Notes the hello of a node of another cluster, and returns the refusal.
     fn respond_to_stranger(&self, hello: &Hello, known_peers: &KnownPeers) -> HelloAnswer {
         let (own, voters) = (known_peers.claim(), known_peers.voters());
-        let response = self.encounters().meet_stranger(hello, own, &voters, Instant::now());
+        let response = self.encounters().meet_stranger(hello, own, &voters, Clock.instant());
         if hello.overlap.is_some() {
             self.overlap_reported.notify_one();
         }
@@ -279,7 +279,7 @@ impl NodePeerAuth {
         let reports = match refusal {
             HelloRefusal::RolledBack if may_have_met_copy => {
                 lock(&self.continuity).refused(by, Instant::now());
-                self.encounters().misled.set(by.to_owned(), Instant::now());
+                self.encounters().misled.set(by.to_owned(), Clock.instant());
                 return self.end_if_rolled_back(known_peers);
             }
             HelloRefusal::Removed => PeerReport::Removed(true),
@@ -346,7 +346,7 @@ impl PeerAuth for NodePeerAuth {
         match &response {
             HelloAnswer::Accepted { claim } if hello.to_node.is_some_and(|it| it != claim.node) => {
                 if self.past.has_voter_list() {
-                    self.encounters().expecting_successor.set(hello.name.clone(), Instant::now());
+                    self.encounters().expecting_successor.set(hello.name.clone(), Clock.instant());
                 }
             }
             HelloAnswer::Accepted { .. } if hello.class == LinkClass::Consensus => {
@@ -402,7 +402,7 @@ impl PeerAuth for NodePeerAuth {
                     self.self_probe.due.notify_one();
                 }
                 if *refusal == HelloRefusal::ClusterIdentity {
-                    self.encounters().stranger.set(peer_name.to_owned(), Instant::now());
+                    self.encounters().stranger.set(peer_name.to_owned(), Clock.instant());
                     self.suspect(peer_name);
                 }
                 self.notice_refusal(peer_name, *refusal, &known_peers);

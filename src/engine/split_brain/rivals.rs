@@ -8,16 +8,15 @@
 //! - It has the cluster's identity, and refuses its leader in favour of a copy.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
-use quorumd_base::{NodeId, Revision, limits};
-use quorumd_engine::wire::Claim;
+use quorumd_base::{Instant, NodeId, Revision, limits};
 
 use super::encounters::REMEMBERED_FOR;
+use crate::wire::Claim;
 
 /// What is known about the age of a rival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Age {
+pub enum Age {
     /// It may have bootstrapped after this cluster, and be blocked or wait for a backup. It then
     /// has high numbers, and writes its own records, without serving anybody.
     MayBeNew,
@@ -36,10 +35,11 @@ struct Sighting {
 
 /// The nodes of rivals that this node has met lately.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rivals(BTreeMap<NodeId, Sighting>);
+pub struct Rivals(BTreeMap<NodeId, Sighting>);
 
 impl Rivals {
-    pub(crate) fn record(&mut self, name: &str, claim: &Claim, age: Age, now: Instant) {
+    /// Notes what the node `name` of a rival has said about itself.
+    pub fn record(&mut self, name: &str, claim: &Claim, age: Age, now: Instant) {
         self.0.retain(|_, sighting| sighting.is_recent(now));
         self.0.remove(&claim.node);
         if self.0.len() < limits::VOTERS_MAX {
@@ -49,13 +49,13 @@ impl Rivals {
     }
 
     /// Returns the name of a node that serves.
-    pub(crate) fn serving(&self, now: Instant) -> Option<&str> {
+    pub fn serving(&self, now: Instant) -> Option<&str> {
         let found = self.0.values().find(|it| it.is_recent(now) && it.claim.serves)?;
         Some(&found.name)
     }
 
     /// Returns the highest revision above `own` up to which a rival may have issued tokens.
-    pub(crate) fn revision_ahead(&self, own: Revision, now: Instant) -> Option<Revision> {
+    pub fn revision_ahead(&self, own: Revision, now: Instant) -> Option<Revision> {
         let has_served = |it: &&Sighting| it.age == Age::Established || it.claim.serves;
         let recent = self.0.values().filter(|it| it.is_recent(now));
         recent.filter(has_served).map(Sighting::revision).max().filter(|highest| *highest > own)
@@ -63,7 +63,7 @@ impl Rivals {
 }
 
 /// Returns the highest revision of a rival, until this cluster's `own` revision has passed it.
-pub(crate) fn revision_to_remember(
+pub fn revision_to_remember(
     own: Revision,
     remembered: Option<Revision>,
     seen: Option<Revision>,
@@ -73,7 +73,7 @@ pub(crate) fn revision_to_remember(
 
 impl Sighting {
     fn is_recent(&self, now: Instant) -> bool {
-        now.duration_since(self.at) < REMEMBERED_FOR
+        now.since(self.at) < REMEMBERED_FOR
     }
 
     fn revision(&self) -> Revision {
@@ -84,9 +84,9 @@ impl Sighting {
 #[cfg(test)]
 mod tests {
     use quorumd_base::{Boot, ClusterId, Epoch, Index, Term};
-    use quorumd_engine::wire::{ClaimedState, FORMAT, Position};
 
     use super::*;
+    use crate::wire::{ClaimedState, FORMAT, Position};
 
     const OWN: Revision = Revision(1_000);
 
@@ -105,7 +105,7 @@ mod tests {
 
     /// Returns whether the rival serves after these claims, and whether its numbers are ahead.
     fn verdict(age: Age, claims: &[Claim]) -> (bool, bool) {
-        let (mut rivals, now) = (Rivals::default(), Instant::now());
+        let (mut rivals, now) = (Rivals::default(), Instant::ZERO);
         for claim in claims {
             rivals.record("q1", claim, age, now);
         }
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn silence_ends_the_evidence() {
-        let (mut rivals, now) = (Rivals::default(), Instant::now());
+        let (mut rivals, now) = (Rivals::default(), Instant::ZERO);
         rivals.record("q1", &says(true, 5), Age::Established, now);
         assert_eq!(rivals.serving(now), Some("q1"));
         assert_eq!(rivals.serving(now + REMEMBERED_FOR), None);

@@ -11,39 +11,48 @@
 //!   (`peer/originals.rs`). The original may just be down, so it is enough that another voter runs
 //!   twice: at its former IP address, and where its name leads now.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use quorumd_base::Boot;
 
-use crate::peer::Locations;
+/// The names of members, each with an IP address.
+pub type Locations = BTreeSet<(String, IpAddr)>;
 
 /// Who has responded to a probe for one incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Daemon {
+pub enum Daemon {
+    /// The daemon that has sent the probe.
     This,
     /// Another daemon has responded with the wanted incarnation.
     Other {
+        /// The number of starts of its data directory.
         boot: Boot,
+        /// Where it has responded.
         ip: IpAddr,
     },
     /// One side does not trust the certificate of the other.
     Unauthenticated {
+        /// Where it has responded.
         ip: IpAddr,
     },
 }
 
 /// What a probe of one of its own addresses says about this daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
+    /// The address leads to this daemon.
     Original,
+    /// Another daemon runs there as this member.
     Copy,
     /// The address leads to a known original, with which TLS fails by now.
     OutdatedCopy,
+    /// Nobody has responded as this member.
     Unknown,
 }
 
 /// Judges the daemon `name` by who was `found` at its address. `originals` are from earlier probes.
-pub(crate) fn judge(name: &str, found: Option<Daemon>, originals: &Locations) -> Verdict {
+pub fn judge(name: &str, found: Option<Daemon>, originals: &Locations) -> Verdict {
     match found {
         Some(Daemon::This) => Verdict::Original,
         Some(Daemon::Other { .. }) => Verdict::Copy,
@@ -55,13 +64,13 @@ pub(crate) fn judge(name: &str, found: Option<Daemon>, originals: &Locations) ->
 }
 
 /// Returns true if a voter has responded to its name, but not from its former IP address.
-pub(crate) fn has_moved(by_name: Option<Daemon>, former_ip: IpAddr) -> bool {
+pub fn has_moved(by_name: Option<Daemon>, former_ip: IpAddr) -> bool {
     matches!(by_name, Some(Daemon::Other { ip, .. }) if ip != former_ip)
 }
 
 /// Returns true if two daemons run as one voter. One host may have both addresses, and its daemon
 /// may restart between two probes. So the name is probed `before` and `after` the former address.
-pub(crate) fn runs_twice(
+pub fn runs_twice(
     before: Option<Daemon>,
     at_former_ip: Option<Daemon>,
     after: Option<Daemon>,

@@ -17,22 +17,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd_base::{Boot, ClusterId, NodeId, Span};
-use quorumd_engine::raft::Membership;
-use quorumd_engine::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal, RecoveryReport};
 
+use super::HostTime;
 use super::encounters::REMEMBERED_FOR;
 use super::outages::{EventTime, Outages};
-use crate::node::process::clock::Reading;
+use crate::raft::Membership;
+use crate::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal, RecoveryReport};
 
 /// A report, and when its ages were right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct DatedReport {
-    pub(crate) report: RecoveryReport,
-    pub(crate) at: Reading,
+pub struct DatedReport {
+    /// What the sender has said.
+    pub report: RecoveryReport,
+    /// When it has arrived.
+    pub at: HostTime,
 }
 
 impl DatedReport {
-    fn as_of(self, now: Reading) -> RecoveryReport {
+    fn as_of(self, now: HostTime) -> RecoveryReport {
         let elapsed = now.since(self.at).as_micros();
         let older = |age: Span| Span::from_micros(age.as_micros().saturating_add(elapsed));
         let RecoveryReport { age, start_age, .. } = self.report;
@@ -42,26 +44,26 @@ impl DatedReport {
 
 /// What this node says about recoveries, in probes and in the responses to them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct OwnReports {
+pub struct OwnReports {
     /// The recoveries of this data directory, by the cluster that each has left.
-    pub(crate) recoveries: BTreeMap<ClusterId, DatedReport>,
+    pub recoveries: BTreeMap<ClusterId, DatedReport>,
     /// The recovery of another member, to which this voter testifies.
-    pub(crate) testimony: Option<DatedReport>,
+    pub testimony: Option<DatedReport>,
 }
 
 impl OwnReports {
     /// Adds the testimony to this node's claim.
-    pub(crate) fn testify(&self, own: Claim, now: Reading) -> Claim {
+    pub fn testify(&self, own: Claim, now: HostTime) -> Claim {
         Claim { recovery: self.testimony.map(|it| it.as_of(now)), ..own }
     }
 
     /// Adds to the `response` to a probe what its sender may learn.
-    pub(crate) fn respond(
+    pub fn respond(
         &self,
         sender: &Claim,
         own: Claim,
         response: HelloAnswer,
-        now: Reading,
+        now: HostTime,
     ) -> HelloAnswer {
         let ClaimedState::Member { cluster, .. } = sender.state else { return response };
         match (response, self.recoveries.get(&cluster)) {
@@ -78,19 +80,23 @@ impl OwnReports {
 
 /// What a voter knows without asking.
 #[derive(Clone, Debug)]
-pub(crate) struct Facts<'a> {
-    pub(crate) node: NodeId,
-    pub(crate) membership: &'a Membership,
-    pub(crate) outages: &'a Outages,
+pub struct Facts<'a> {
+    /// The voter itself.
+    pub node: NodeId,
+    /// Its configuration.
+    pub membership: &'a Membership,
+    /// The times in which it had no leader.
+    pub outages: &'a Outages,
     /// The members with which it has a link.
-    pub(crate) linked: BTreeSet<NodeId>,
+    pub linked: BTreeSet<NodeId>,
     /// The latest start of each member that it has met in this cluster.
-    pub(crate) boots: BTreeMap<NodeId, Boot>,
+    pub boots: BTreeMap<NodeId, Boot>,
 }
 
 /// What a voter must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub enum Verdict {
+    /// Nothing shows that the cluster was replaced.
     Serve,
     /// Serve, but tell the other voters, and ask them.
     Testify(DatedReport),
@@ -100,11 +106,11 @@ pub(crate) enum Verdict {
 
 /// What the members have last reported, when this voter dialed their addresses in the membership.
 #[derive(Debug, Default)]
-pub(crate) struct Inquiry(BTreeMap<NodeId, DatedReport>);
+pub struct Inquiry(BTreeMap<NodeId, DatedReport>);
 
 impl Inquiry {
     /// Notes the response to a probe of `member`.
-    pub(crate) fn record(&mut self, member: NodeId, response: &HelloAnswer, now: Reading) {
+    pub fn record(&mut self, member: NodeId, response: &HelloAnswer, now: HostTime) {
         let report = match response {
             HelloAnswer::Accepted { claim } if claim.node == member => claim.recovery,
             // A node of another cluster speaks only for itself.
@@ -117,7 +123,8 @@ impl Inquiry {
         self.0.extend(report.map(|report| (member, DatedReport { report, at: now })));
     }
 
-    pub(crate) fn verdict(&self, facts: &Facts<'_>, now: Reading) -> Verdict {
+    /// Decides from the recent responses.
+    pub fn verdict(&self, facts: &Facts<'_>, now: HostTime) -> Verdict {
         let recent = || self.0.iter().filter(|(_, heard)| is_recent(heard, now));
 
         // If several members were recovered, all voters must choose the same one.
@@ -144,13 +151,13 @@ impl Inquiry {
     }
 }
 
-fn is_recent(heard: &DatedReport, now: Reading) -> bool {
-    now.since(heard.at).as_duration() < REMEMBERED_FOR
+fn is_recent(heard: &DatedReport, now: HostTime) -> bool {
+    now.since(heard.at) < REMEMBERED_FOR
 }
 
 impl Facts<'_> {
     /// Returns true if a member of this cluster was recovered and started in one outage.
-    fn confirm(&self, heard: &DatedReport, now: Reading) -> bool {
+    fn confirm(&self, heard: &DatedReport, now: HostTime) -> bool {
         let report = heard.as_of(now);
         let RecoveryReport { member, boot, last_term: after_term, .. } = report;
         let recovered = EventTime { wall: report.at, age: report.age, after_term };
@@ -168,11 +175,11 @@ impl Facts<'_> {
 #[cfg(test)]
 mod tests {
     use quorumd_base::Term;
-    use quorumd_engine::wire::FORMAT;
 
     use super::super::outages::tests::{at, led_until};
     use super::*;
     use crate::fixtures::{member_state, voters};
+    use crate::wire::FORMAT;
 
     const RECOVERY: u64 = 200;
     const FIRST_START: u64 = 250;

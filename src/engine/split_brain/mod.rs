@@ -1,6 +1,6 @@
 //! Decides whether another cluster, or another daemon, runs in place of this one, and what follows.
 //!
-//! Everything here is a function of facts and time. Other files dial, wait and write:
+//! Everything here is a function of facts and time. Files of the server dial, wait and write:
 //!
 //! | question | decided in | if so | acted on in |
 //! |---|---|---|---|
@@ -11,9 +11,12 @@
 //!
 //! `encounters.rs` keeps what hellos have shown. Only a response is evidence, and silence is none.
 
-pub(crate) mod copies;
-pub(crate) mod encounters;
-pub(crate) mod outages;
-pub(crate) mod replaced;
-pub(crate) mod rivals;
-pub(crate) mod second;
+pub mod copies;
+pub mod encounters;
+mod host_time;
+pub mod outages;
+pub mod replaced;
+pub mod rivals;
+pub mod second;
+
+pub use host_time::HostTime;

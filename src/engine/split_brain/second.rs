@@ -14,8 +14,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use quorumd_base::{Epoch, WallMillis};
-use quorumd_engine::state::EpochStart;
-use quorumd_engine::wire::Overlap;
+
+use crate::state::EpochStart;
+use crate::wire::Overlap;
 
 /// How long after its first start a cluster can be blocked.
 const YOUNG_FOR: Duration = Duration::from_secs(10 * 60);
@@ -24,32 +25,35 @@ const YOUNG_FOR: Duration = Duration::from_secs(10 * 60);
 const DIALED_WITHIN: Duration = Duration::from_millis(1_500);
 /// Replaces that time if another cluster looks for a member at this IP address. The address may
 /// only be recycled, so the member's host name decides, which can take two slow lookups.
-pub(crate) const RESOLVED_WITHIN: Duration = Duration::from_secs(25);
+pub const RESOLVED_WITHIN: Duration = Duration::from_secs(25);
 
 /// The facts about a node that may be the only member of its cluster.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct LoneNode {
+pub struct LoneNode {
     /// True if the cluster has never had another member.
-    pub(crate) was_always_alone: bool,
+    pub was_always_alone: bool,
     /// The time since the first start of the data directory.
-    pub(crate) age: Duration,
-    pub(crate) uptime: Duration,
+    pub age: Duration,
+    /// The time since the start of this process.
+    pub uptime: Duration,
     /// A host with another CA that dials this node by name.
-    pub(crate) foreign_dialer: Option<IpAddr>,
+    pub foreign_dialer: Option<IpAddr>,
     /// True if such a host has looked for a member at this node's IP address.
-    pub(crate) has_foreign_ip: bool,
+    pub has_foreign_ip: bool,
 }
 
 /// What follows for a [`LoneNode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LoneVerdict {
+pub enum LoneVerdict {
     /// Requests wait, because another cluster would not have dialed yet.
     AwaitDial,
     /// Requests wait, because the other cluster may still be looking up this node's name.
     AwaitLookup,
     /// The node serves, but may still be blocked.
     Serve,
+    /// Another cluster has this node as its member.
     Block {
+        /// The host of that cluster which has dialed.
         dialer: IpAddr,
     },
     /// The node can never be blocked.
@@ -57,7 +61,8 @@ pub(crate) enum LoneVerdict {
 }
 
 impl LoneNode {
-    pub(crate) fn verdict(self) -> LoneVerdict {
+    /// Decides whether the node serves.
+    pub fn verdict(self) -> LoneVerdict {
         if !self.was_always_alone || self.age > YOUNG_FOR {
             LoneVerdict::Established
         } else if let Some(dialer) = self.foreign_dialer {
@@ -74,30 +79,35 @@ impl LoneNode {
 
 /// The facts about a cluster that has bootstrapped itself, as one member knows them.
 #[derive(Clone, Debug)]
-pub(crate) struct Declared {
-    pub(crate) first_epoch: Epoch,
-    pub(crate) epoch: Epoch,
+pub struct Declared {
+    /// The epoch with which it began, which tells the time of its bootstrap.
+    pub first_epoch: Epoch,
+    /// Its current epoch.
+    pub epoch: Epoch,
     /// The time since the first start of the member's data directory.
-    pub(crate) age: Duration,
+    pub age: Duration,
     /// True if the member has caught up with a leader.
-    pub(crate) is_ready: bool,
-    pub(crate) voters: BTreeSet<String>,
+    pub is_ready: bool,
+    /// The names of its voters.
+    pub voters: BTreeSet<String>,
     /// What another cluster has lately said about the addresses of its `voters`.
-    pub(crate) overlap: Option<Overlap>,
+    pub overlap: Option<Overlap>,
 }
 
 /// What follows for a [`Declared`] cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DeclaredVerdict {
+pub enum DeclaredVerdict {
     /// The cluster serves, but this member or another one may still block it.
     Serve,
+    /// An older cluster has these addresses.
     Block,
     /// The cluster can never be blocked.
     Established,
 }
 
 impl Declared {
-    pub(crate) fn verdict(&self, now: WallMillis) -> DeclaredVerdict {
+    /// Decides whether the cluster serves.
+    pub fn verdict(&self, now: WallMillis) -> DeclaredVerdict {
         // A voter that replaces another one is young itself, and its clock may be wrong.
         let since_bootstrap = now.since(EpochStart::time_of(self.first_epoch));
         let age = self.age.max(Duration::from_millis(since_bootstrap));

@@ -14,14 +14,14 @@ use std::collections::VecDeque;
 use quorumd_base::{Boot, Span, Term, WallMillis};
 use serde::{Deserialize, Serialize};
 
-use crate::node::process::clock::Reading;
+use super::HostTime;
 
 /// How often a voter notes that it has a leader.
-pub(crate) const NOTE_EVERY: Span = Span::from_secs(1);
+pub const NOTE_EVERY: Span = Span::from_secs(1);
 /// How long after a note the voter may still have had a leader.
 const NOTE_COVERS: Span = NOTE_EVERY.times(2);
 /// An outage that has lasted this long is in the record, unless the host has rebooted.
-pub(crate) const EVIDENT_AFTER: Span = NOTE_EVERY.times(3);
+pub const EVIDENT_AFTER: Span = NOTE_EVERY.times(3);
 /// How often a note is fsynced. The others outlive only the process.
 const SYNC_EVERY: Span = Span::from_secs(20);
 /// Like [`NOTE_COVERS`], for the last note before a reboot. It leaves time for a slow fsync.
@@ -31,7 +31,7 @@ const OUTAGES_MAX: usize = 16;
 
 /// The record of one data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Outages {
+pub struct Outages {
     /// The start of the daemon that keeps the record.
     boot: u64,
     /// `None` during an outage, and before the first leader.
@@ -42,41 +42,42 @@ pub(crate) struct Outages {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Note {
-    at: Reading,
+    at: HostTime,
     term: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Outage {
-    from: Reading,
-    until: Option<Reading>,
+    from: HostTime,
+    until: Option<HostTime>,
     /// Leaders of higher terms came after the outage.
     last_term: u64,
 }
 
 /// What another host knows about the time of an event.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct EventTime {
+pub struct EventTime {
     /// What its wall clock showed.
-    pub(crate) wall: WallMillis,
+    pub wall: WallMillis,
     /// How long ago that was, which does not depend on how the clocks of two hosts differ.
-    pub(crate) age: Span,
+    pub age: Span,
     /// A term whose leader was elected before the event.
-    pub(crate) after_term: Term,
+    pub after_term: Term,
 }
 
 impl Outages {
-    pub(crate) fn new(boot: Boot) -> Self {
+    /// Creates an empty record, which the start `boot` keeps.
+    pub fn new(boot: Boot) -> Self {
         Self { boot: boot.get(), last_note: None, list: VecDeque::new() }
     }
 
     /// Returns true if the start `boot` keeps this record.
-    pub(crate) fn belong_to(&self, boot: Boot) -> bool {
+    pub fn belong_to(&self, boot: Boot) -> bool {
         self.boot == boot.get()
     }
 
     /// Continues the record of an earlier process in the start `boot`.
-    pub(crate) fn resume(mut self, boot: Boot, now: Reading) -> Self {
+    pub fn resume(mut self, boot: Boot, now: HostTime) -> Self {
         if !self.belong_to(boot.previous()) {
             return Self::new(boot);
         }
@@ -89,7 +90,7 @@ impl Outages {
 
     /// Notes the term of this voter's leader, or that it has none. Must be called when that
     /// changes, and every [`NOTE_EVERY`].
-    pub(crate) fn observe(&mut self, leader_term: Option<Term>, now: Reading) {
+    pub fn observe(&mut self, leader_term: Option<Term>, now: HostTime) {
         if let Some(note) = self.last_note.take_if(|note| now.since(note.at) > NOTE_COVERS) {
             self.begin_outage(note, NOTE_COVERS);
         }
@@ -112,7 +113,7 @@ impl Outages {
     }
 
     /// Returns true if this record must be fsynced, although `synced` is on the disk.
-    pub(crate) fn needs_sync(&self, synced: &Self) -> bool {
+    pub fn needs_sync(&self, synced: &Self) -> bool {
         let has_recent_note = match (self.last_note, synced.last_note) {
             (Some(note), Some(on_disk)) => note.at.since(on_disk.at) < SYNC_EVERY,
             (note, on_disk) => note == on_disk,
@@ -121,14 +122,14 @@ impl Outages {
     }
 
     /// Returns true if all events lie in the same outage.
-    pub(crate) fn contain(&self, events: &[EventTime], now: Reading) -> bool {
+    pub fn contain(&self, events: &[EventTime], now: HostTime) -> bool {
         self.list.iter().any(|outage| events.iter().all(|event| outage.contains(*event, now)))
     }
 }
 
 impl Outage {
     /// Returns true if an event lies in this outage by all that is known about its time.
-    fn contains(&self, event: EventTime, now: Reading) -> bool {
+    fn contains(&self, event: EventTime, now: HostTime) -> bool {
         let began_before = self.from.wall() < event.wall && now.since(self.from) > event.age;
         let lasted_beyond = match self.until {
             Some(until) => {
@@ -142,19 +143,19 @@ impl Outage {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+pub(super) mod tests {
     use super::*;
 
     const START_MS: u64 = 1_800_000_000_000;
     const HOUR: u64 = 3_600;
 
     /// Returns right clocks in a second of the test, under the host's first kernel.
-    pub(crate) fn at(second: u64) -> Reading {
-        Reading { kernel: 1, uptime_ms: second * 1_000, wall_ms: START_MS + second * 1_000 }
+    pub(crate) fn at(second: u64) -> HostTime {
+        HostTime { kernel: 1, uptime_ms: second * 1_000, wall_ms: START_MS + second * 1_000 }
     }
 
-    fn rebooted(second: u64) -> Reading {
-        Reading { kernel: 2, ..at(second) }
+    fn rebooted(second: u64) -> HostTime {
+        HostTime { kernel: 2, ..at(second) }
     }
 
     fn event(second: u64, now: u64) -> EventTime {
@@ -170,7 +171,7 @@ pub(crate) mod tests {
     }
 
     /// Returns the first and the last second that count as an outage.
-    fn extent(outages: &Outages, now: Reading) -> Option<(u64, u64)> {
+    fn extent(outages: &Outages, now: HostTime) -> Option<(u64, u64)> {
         let end = now.uptime_ms / 1_000;
         let mut seconds = (0..end).filter(|second| outages.contain(&[event(*second, end)], now));
         let first = seconds.next()?;
@@ -199,7 +200,7 @@ pub(crate) mod tests {
         assert_eq!(extent(&paused, at(200)), Some((103, 199)));
 
         let mut stepped = led_until(100);
-        stepped.observe(Some(Term(1)), Reading { wall_ms: at(200).wall_ms, ..at(101) });
+        stepped.observe(Some(Term(1)), HostTime { wall_ms: at(200).wall_ms, ..at(101) });
         assert_eq!(stepped.list, []);
     }
 

@@ -3,47 +3,46 @@
 //! Only certificates of this node's CA get this far.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
 
-use quorumd_base::{Revision, limits};
-use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal, Overlap};
+use quorumd_base::{Instant, Revision, Span, limits};
 
 use super::replaced::OwnReports;
 use super::rivals::{Age, Rivals};
+use crate::wire::{Claim, Hello, HelloAnswer, HelloRefusal, Overlap};
 
 /// Nodes that meet do so again every few seconds, even if DNS is slow.
-pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(15);
+pub(super) const REMEMBERED_FOR: Span = Span::from_secs(15);
 
 /// The last observation of each kind.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Encounters {
+pub struct Encounters {
     /// The name of a node of another cluster that has dialed this node, or responded to it.
-    pub(crate) stranger: Recent<String>,
+    pub stranger: Recent<String>,
     /// What such a node has said about the addresses of its `voters`.
-    pub(crate) overlap: Recent<Overlap>,
+    pub overlap: Recent<Overlap>,
     /// The nodes of clusters that programs may take for this one.
-    pub(crate) rivals: Rivals,
+    pub rivals: Rivals,
     /// The highest revision of such a cluster, even from before a restart (`rival_revision.rs`).
-    pub(crate) rival_revision: Option<Revision>,
+    pub rival_revision: Option<Revision>,
     /// The name of a member that has dialed this node as a later incarnation of its name.
-    pub(crate) expecting_successor: Recent<String>,
+    pub expecting_successor: Recent<String>,
     /// The name of a voter that calls this node rolled back, although it cannot be.
-    pub(crate) misled: Recent<String>,
+    pub misled: Recent<String>,
     /// The voters that this node has refused as rolled back, and not accepted since. They exit, so
     /// the observation is not repeated.
-    pub(crate) rolled_back: BTreeSet<String>,
+    pub rolled_back: BTreeSet<String>,
     /// The members that may know of a recovery.
-    pub(crate) suspects: Suspects,
+    pub suspects: Suspects,
     /// What this node itself says about recoveries.
-    pub(crate) reports: OwnReports,
+    pub reports: OwnReports,
     /// The name of the member whose recovery has stopped this voter, even before a restart.
-    pub(crate) replaced_by: Option<String>,
+    pub replaced_by: Option<String>,
 }
 
 impl Encounters {
     /// Notes the hello of a node of another cluster, and returns the refusal. `own` is this node's
     /// claim, and `voters` are those of its cluster.
-    pub(crate) fn meet_stranger(
+    pub fn meet_stranger(
         &mut self,
         hello: &Hello,
         own: Claim,
@@ -74,24 +73,25 @@ impl Encounters {
 
 /// Names that are forgotten unless they are added again.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Suspects(BTreeMap<String, Instant>);
+pub struct Suspects(BTreeMap<String, Instant>);
 
 impl Suspects {
     /// Returns true if the name is new.
-    pub(crate) fn add(&mut self, name: &str, now: Instant) -> bool {
-        self.0.retain(|_, at| now.duration_since(*at) < REMEMBERED_FOR);
+    pub fn add(&mut self, name: &str, now: Instant) -> bool {
+        self.0.retain(|_, at| now.since(*at) < REMEMBERED_FOR);
         let has_room = self.0.len() < limits::MEMBERS_MAX || self.0.contains_key(name);
         has_room && self.0.insert(name.to_owned(), now).is_none()
     }
 
-    pub(crate) fn contains(&self, name: &str, now: Instant) -> bool {
-        self.0.get(name).is_some_and(|at| now.duration_since(*at) < REMEMBERED_FOR)
+    /// Returns true if the name was added lately.
+    pub fn contains(&self, name: &str, now: Instant) -> bool {
+        self.0.get(name).is_some_and(|at| now.since(*at) < REMEMBERED_FOR)
     }
 }
 
 /// A value that is forgotten unless it is set again.
 #[derive(Clone, Debug)]
-pub(crate) struct Recent<T>(Option<(T, Instant)>);
+pub struct Recent<T>(Option<(T, Instant)>);
 
 impl<T> Default for Recent<T> {
     fn default() -> Self {
@@ -100,22 +100,24 @@ impl<T> Default for Recent<T> {
 }
 
 impl<T> Recent<T> {
-    pub(crate) fn set(&mut self, value: T, now: Instant) {
+    /// Replaces the value.
+    pub fn set(&mut self, value: T, now: Instant) {
         self.0 = Some((value, now));
     }
 
-    pub(crate) fn get(&self, now: Instant) -> Option<&T> {
+    /// Returns the value, unless it is too old.
+    pub fn get(&self, now: Instant) -> Option<&T> {
         let (value, at) = self.0.as_ref()?;
-        (now.duration_since(*at) < REMEMBERED_FOR).then_some(value)
+        (now.since(*at) < REMEMBERED_FOR).then_some(value)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use quorumd_base::{Boot, Epoch, NodeId};
-    use quorumd_engine::wire::{FORMAT, LinkClass};
 
     use super::*;
+    use crate::wire::{FORMAT, LinkClass};
 
     fn claim(node: u64) -> Claim {
         let state = crate::fixtures::member_state();
@@ -135,7 +137,7 @@ mod tests {
             overlap: (!names.is_empty()).then_some(Overlap { first_epoch: Epoch(1), names }),
         };
         let voters = ["q1", "q2", "q3"].map(str::to_owned).into();
-        let (mut encounters, now) = (Encounters::default(), Instant::now());
+        let (mut encounters, now) = (Encounters::default(), Instant::ZERO);
         let response = encounters.meet_stranger(&hello, claim(1), &voters, now);
 
         assert_eq!(encounters.stranger.get(now), Some(&hello.name));
