@@ -74,6 +74,8 @@ mutations! {
     AppendCommitsUnproven,
     /// A leader appends an applied request again each time that a lagging member repeats it.
     AppliedRequestAppended,
+    /// A blank node takes part in a new cluster before the members of an old one could dial it.
+    BlankNodeDoesNotListen,
     /// A restarted daemon ends the connection-bound locks of its earlier boot at once.
     BootEndsLocks,
     /// A candidate ignores the votes that arrive after its election timeout.
@@ -100,6 +102,8 @@ mutations! {
     CompactionDropsLiveValue,
     /// A conditional write ignores its condition.
     ConditionIgnored,
+    /// A blank node that consents to another's request still creates a cluster of its own.
+    ConsentKeepsOwnConsents,
     /// Two voters whose pre-votes cross both become candidates.
     CrossingPreVotesTie,
     /// The log is cut up to what all members had before a new member was added.
@@ -150,8 +154,6 @@ mutations! {
     FenceAcceptsWaiter,
     /// A holder yields as soon as its interface loses the carrier.
     FlapStopsWork,
-    /// A blank node queries only the first voter for the cluster, once it has seen all others.
-    FoundersAskOnlyFirst,
     /// Every new cluster begins with the same epoch and the same lease ids.
     FoundingRepeatsNumbers,
     /// A leader that cannot write stays, unless another voter is entirely fit to lead.

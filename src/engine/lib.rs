@@ -12,6 +12,7 @@
 //! | [`wire`] | the encoding of everything that is stored or sent to another daemon |
 //! | [`storage`] | the write-ahead log and the saved state |
 //! | [`replica`] | one member of the cluster, which connects all of these |
+//! | [`bootstrap`] | how a node without data finds or creates its cluster |
 //! | [`split_brain`] | whether another cluster or daemon runs in place of this one |
 //!
 //! Start at [`replica`], then read [`raft`] and [`state::StateMachine::apply`].
@@ -19,6 +20,7 @@
 #![cfg_attr(not(test), warn(clippy::too_many_lines, clippy::wildcard_imports))]
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+pub mod bootstrap;
 #[cfg(test)]
 pub(crate) mod fixtures;
 pub mod raft;

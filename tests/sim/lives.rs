@@ -1,12 +1,10 @@
 //! Begins and ends the lives of a cluster: its bootstrap, its recovery from one member, and its
 //! replacement by a new cluster into which a backup is restored.
 
-use std::collections::BTreeMap;
-
 use quorumd_base::{Boot, ClusterId, Index, NodeId};
-use quorumd_engine::replica::{Bootstrap, BootstrapStep, Seed};
+use quorumd_engine::bootstrap::{Bootstrap, Decision, LISTEN, Seed, Seeds, StartMode};
 use quorumd_engine::state::EpochStart;
-use quorumd_engine::wire::{Claim, ClaimedState, HelloAnswer};
+use quorumd_engine::wire::{Claim, HelloAnswer};
 
 use crate::cluster::Cluster;
 use crate::oracle::Oracle;
@@ -14,61 +12,33 @@ use crate::restorer::Restorer;
 use crate::upgrades::Upgrade;
 use crate::workload::read;
 
-/// Largest number of rounds of questions after which all founders must know their cluster.
-const ROUNDS_MAX: usize = 100;
-
 impl Cluster {
-    /// Lets the listed hosts query each other until all know their cluster. Half of the queries are
-    /// lost, and the first voter may fall silent when one other voter has learned it.
+    /// Lets the first voter create the cluster of the listed hosts. `forming/` tries that under faults.
     pub(crate) fn found(&mut self) {
         let (voters, listed) = self.listed;
         let seed = |host: usize| {
             let name = &self.nodes[host].name;
             (name.clone(), Seed { address: format!("{name}:1"), voter: host < voters })
         };
-        let seeds: BTreeMap<String, Seed> = (0..listed).map(seed).collect();
-        let state = ClaimedState::Blank { members_digest: Bootstrap::members_digest(&seeds) };
+        let seeds: Seeds = (0..listed).map(seed).collect();
+        let mode = if self.plan.seed % 4 == 3 { StartMode::Auto } else { StartMode::New };
         let format = self.readable_format();
-        let claim = |node| Claim::new(node, Boot(1), format, state.clone());
-        let mut asking = Vec::new();
-        for host in &mut self.nodes[..listed] {
-            let (name, wall) = (host.name.clone(), host.clock.now(self.now).wall);
-            let mut blank =
-                Bootstrap::new(name, &claim(host.id), seeds.clone(), wall, self.rng.fork());
-            if self.plan.seed % 4 == 3 {
-                blank.date_revisions();
-            }
-            if let BootstrapStep::Adopt(genesis) = blank.begin() {
-                host.genesis = Some(genesis);
-            }
-            asking.push(blank);
+        let blank = |name: &str| {
+            let node = self.nodes.iter().find(|host| host.name == name).expect("it is listed").id;
+            mode.blank_state(&seeds, |state| Claim::new(node, Boot(1), format, state))
+        };
+
+        let (name, own) = (self.nodes[0].name.clone(), blank(&self.nodes[0].name));
+        let others: Vec<Claim> = seeds.keys().skip(1).map(|name| blank(name)).collect();
+        let (mut now, rng) = (self.nodes[0].clock.now(self.now), self.rng.fork());
+        let mut first = Bootstrap::new(name, seeds, mode, own, rng, now.instant);
+        now.instant += LISTEN;
+        for (greeting, claim) in first.greetings(now).into_iter().zip(others) {
+            first.greeted(greeting, Ok(HelloAnswer::Blank { claim }));
         }
-        let (falls_silent, mut has_told) = (self.rng.chance(1, 2), false);
-        for host in (0..listed).cycle().take(ROUNDS_MAX * listed) {
-            if !self.nodes[host].blank() {
-                continue;
-            }
-            for name in asking[host].waiting_for() {
-                let peer = self.nodes.iter().position(|it| it.name == name).expect("it is listed");
-                if self.rng.chance(1, 2) || (peer == 0 && falls_silent && has_told) {
-                    continue;
-                }
-                let blank = HelloAnswer::Blank { claim: claim(self.nodes[peer].id) };
-                let answer = self.nodes[peer].genesis.clone().map_or(blank, HelloAnswer::Genesis);
-                if let BootstrapStep::Adopt(genesis) = asking[host].answered(&name, &answer) {
-                    has_told |= (1..voters).contains(&host);
-                    self.nodes[host].genesis = Some(genesis);
-                    break;
-                }
-            }
-        }
-        let known: Vec<_> = self.nodes[..listed].iter().map(|host| &host.genesis).collect();
-        let agree = known.iter().all(|genesis| genesis.is_some() && *genesis == known[0]);
-        crate::ensure!(agree, "founded_once", "the founders know {known:?}");
-        for genesis in self.nodes[..listed].iter_mut().flat_map(|host| &mut host.genesis) {
-            self.upgrade.backdate(genesis);
-        }
-        let genesis = self.nodes[0].genesis.as_ref().expect("all know it");
+        let Decision::Create(mut genesis) = first.decide(now) else { panic!("all have consented") };
+        self.upgrade.backdate(&mut genesis);
+        self.nodes[..listed].iter_mut().for_each(|host| host.genesis = Some(genesis.clone()));
         self.oracle = Oracle::new(genesis.first_state(), &genesis.membership);
     }
 

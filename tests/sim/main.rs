@@ -26,6 +26,7 @@ mod failover;
 mod faults;
 mod fences;
 mod flood;
+mod forming;
 mod further_locks;
 mod inherited;
 mod invariants;
@@ -186,6 +187,27 @@ fn supervisors_start_work() {
         total.add(&result.unwrap_or_else(|failure| many::fail(failure)));
     }
     assert!(total.get("work started") >= 12, "{total}");
+}
+
+/// These runs are cheap, and too few of the fixed seeds have their lean.
+#[test]
+fn clusters_form_and_meet_in_every_way() {
+    let mut total = Report::default();
+    for seed in 1..=500 {
+        let result = many::run_plan(&run::Plan::leaning(Lean::Forming, seed));
+        total.add(&result.unwrap_or_else(|failure| many::fail(failure)));
+    }
+    for name in [
+        "requests refused",
+        "empty voters replaced",
+        "second clusters prevented",
+        "second clusters blocked",
+        "rivals reported",
+        "copies exited",
+        "old voters stopped",
+    ] {
+        assert!(total.get(name) >= 10, "{name}: {total}");
+    }
 }
 
 #[test]

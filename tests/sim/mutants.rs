@@ -101,10 +101,12 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
 /// Errors that the simulator must find, and that need a lean.
 const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::AddressRivalIgnored, Lean::Supervisors),
+    (Mutation::BlankNodeDoesNotListen, Lean::Forming),
     (Mutation::BootEndsLocks, Lean::Leases),
     (Mutation::CandidateDropsLateVote, Lean::Slow),
     (Mutation::CatchUpLosesLog, Lean::Snapshots),
     (Mutation::CommitLostAtStop, Lean::Lives),
+    (Mutation::ConsentKeepsOwnConsents, Lean::Forming),
     (Mutation::CrossingPreVotesTie, Lean::Slow),
     (Mutation::DaemonEndsReportedLease, Lean::Leases),
     (Mutation::ElectionForgetsAges, Lean::Damage),

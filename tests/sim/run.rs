@@ -25,6 +25,8 @@ pub enum Lean {
     Elections,
     /// A cluster with the default settings loses one host or is flooded, and the times are checked.
     Failover,
+    /// Clusters form, meet and replace each other, in a world without logs (`forming/`).
+    Forming,
     /// Leaders are partitioned together with the holders of short leases.
     Leases,
     /// The cluster is lost, and continues from one member or from a backup, up to three times. All
@@ -56,7 +58,7 @@ pub enum Lean {
 
 impl Lean {
     /// A new lean goes last, so that few seeds change their default lean.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Damage,
         Self::Elections,
         Self::Failover,
@@ -72,6 +74,7 @@ impl Lean {
         Self::Services,
         Self::Slow,
         Self::Rollbacks,
+        Self::Forming,
     ];
 
     /// The runs that candidates join. `Failover` stands for a cluster without faults.
@@ -86,7 +89,7 @@ impl Lean {
         Self::Lives,
     ];
 
-    /// Returns the default lean of a seed. A quarter of the seeds lean towards nothing, one in
+    /// Returns the default lean of a seed. A fifth of the seeds lean towards nothing, one in
     /// ten towards lives, and one in some hundreds towards sizes.
     pub fn of(seed: u64) -> Self {
         let mut rng = Rng::new(!seed);
@@ -187,7 +190,8 @@ impl Report {
         self.counts.get(name).copied().unwrap_or(0)
     }
 
-    fn count(&mut self, name: &str, count: u64) {
+    /// Adds to a count.
+    pub fn count(&mut self, name: &str, count: u64) {
         *self.counts.entry(name.to_owned()).or_default() += count;
     }
 }
@@ -205,6 +209,9 @@ const SECOND: u64 = 1_000_000;
 
 /// Runs one plan and returns its counts. Panics if a check fails.
 pub fn run(plan: &Plan, trace: Trace) -> Report {
+    if plan.lean == Lean::Forming {
+        return crate::forming::run(plan.seed, trace);
+    }
     let plan = plan.resolved();
     let mut cluster = match plan.rolls_back {
         true => Cluster::rolled_back(&plan, &trace),

@@ -24,6 +24,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("engine/wire", "engine::raft engine::state"),
     ("engine/storage", "engine::raft engine::state engine::wire"),
     ("engine/replica", "engine"),
+    ("engine/bootstrap", "engine::raft engine::state engine::wire engine::replica::Now"),
     ("engine/split_brain", "engine::raft engine::state engine::wire"),
     ("client/messages", ""),
     ("client", "support::os"),
@@ -39,7 +40,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("server/sidecar", "support client::messages engine::state engine::watch engine::replica \
         server::node server::host"),
     ("server/api", "support client::messages engine::state engine::watch engine::replica \
-        engine::split_brain engine::wire::Backup* engine::wire::BOLT_* \
+        engine::bootstrap engine::split_brain engine::wire::Backup* engine::wire::BOLT_* \
         server::pki::agent_key server::pki::Urgency server::peer::transport \
         server::node server::enroll server::host server::telemetry server::sidecar"),
     // Of a member's API, an agent needs only the table of routes.

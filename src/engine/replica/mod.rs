@@ -103,7 +103,6 @@ pub use leases::timed::remote::{AgentGrant, Leeway, SignOfLife};
 pub use leases::timed::request::{TimedAction, TimedRequest};
 pub use leases::waiter::{LOST_MESSAGE_MARGIN, Loss, Reporting, Standing, Waiter};
 pub use members::addresses::AddressChange;
-pub use members::bootstrap::{Beginning, Bootstrap, BootstrapStep, Seed};
 pub use members::known_peers::KnownPeers;
 pub use members::last_member::{LastMember, MemberRole, StateSummary};
 pub use options::Options;

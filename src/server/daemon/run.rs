@@ -222,7 +222,8 @@ async fn serve(
     let watchdog = Watchdog::start().context("cannot start the thread of the watchdog")?;
 
     let enroll = reloader.enroll_options().borrow().clone();
-    let starting = Starting::new(&config.name, &config.cluster).with_past(enroll::past(&enroll));
+    let starting =
+        Starting::new(&config.name, &config.cluster).with_mode(enroll::start_mode(&enroll));
     let (joins, mut join_requests) = peer::join_queue();
     let options = node_options(config, &enroll);
     let joining = keep_joined(config, &tls, || learner::is_unknown(&starting), Default::default());

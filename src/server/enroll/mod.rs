@@ -75,7 +75,7 @@ pub(crate) use clean_stop::{has_left, record_stop};
 pub use enrolment::{CaMember, CaStatus, Enrolment};
 pub(crate) use members::ephemeral::record_removals;
 pub(crate) use members::joins::{PendingJoin, cancel_join, list_joins, record_added_hosts};
-pub use members::member_file::past;
+pub use members::member_file::start_mode;
 pub(crate) use members::split::{end_split_block, remove_split_block};
 pub use state::error::EnrollError;
 pub use state::options::{AuthorityOptions, EnrollOptions, MemberFile};

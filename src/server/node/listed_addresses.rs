@@ -2,7 +2,7 @@
 //!
 //! Links stay with the hosts that they have reached, but names and IP addresses can move to new
 //! hosts. An empty node there bootstraps no second cluster while a member dials it
-//! (`identity/empty_voter.rs`). If it has done so already, both clusters learn of that
+//! (`engine/bootstrap/`). If it has done so already, both clusters learn of that
 //! (`split_brain/second.rs`, `split_brain/rivals.rs`).
 //!
 //! Lookups and dials do not wait for each other, so a slow name server leaves no gap in the dials.

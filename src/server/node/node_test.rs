@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumd_base::{Revision, Span};
-use quorumd_engine::replica::Seed;
+use quorumd_engine::bootstrap::Seed;
 use quorumd_engine::state::{Condition, Operation, Outcome};
 use quorumd_engine::watch::{Delivery, Filter, WatchRequest};
 use tokio::net::TcpSocket;

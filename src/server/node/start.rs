@@ -1,12 +1,13 @@
 //! Starts a node, in this order: directory, files, links, identity, replica, threads.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 
 use quorumd_base::{Index, NodeId, Rng, log};
-use quorumd_engine::replica::{Beginning, Bootstrap, Event, KnownPeers, Recovery, Replica};
+use quorumd_engine::bootstrap::{Beginning, Bootstrap};
+use quorumd_engine::replica::{Event, KnownPeers, Recovery, Replica};
 use quorumd_engine::state::{Row, StateMachine};
 use quorumd_engine::storage::{
     Identity, RaftStore, RecoveredLog, StateStore, check, finish_install,
@@ -19,10 +20,9 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use super::handle::NodeInner;
 use super::handle::former_members::SeenMembers;
 use super::handle::introduce::Introducer;
-use super::identity::bootstrap::{self, BlankNode};
+use super::identity::bootstrap::BlankNode;
 use super::identity::peer_auth::{NodePeerAuth, PeerReport};
 use super::identity::request::BootstrapOutcome;
-use super::identity::{empty_voter, requested};
 use super::ip_file::IpFiles;
 use super::process::error::StartError;
 use super::process::options::Options;
@@ -30,7 +30,7 @@ use super::threads::consensus_thread::ConsensusThread;
 use super::threads::diverged_file::refuse_diverged;
 use super::threads::{Stores, addresses, spawn};
 use super::{
-    Clock, Node, Past, StartPhase, Starting, last_contact, recovery_files, resume_outages,
+    Clock, Node, StartMode, StartPhase, Starting, last_contact, recovery_files, resume_outages,
     rival_revision,
 };
 use crate::peer::{self, JoinSender, Links};
@@ -61,9 +61,9 @@ impl Node {
         starting.is(log.identity.node);
 
         // The peer port opens before the bootstrap, which needs the hellos of other nodes.
-        let known_peers = first_known_peers(&options, &starting.past, &log);
-        let (peer_auth, reports) = NodePeerAuth::new(known_peers, voters(&log), &starting.past);
-        peer_auth.consent().members_digest = Bootstrap::members_digest(&options.seeds);
+        let known_peers = first_known_peers(&options, &starting.mode, &log);
+        let bootstrap = bootstrap(&options, &starting.mode, &known_peers);
+        let (peer_auth, reports) = NodePeerAuth::new(known_peers, voters(&log), bootstrap);
         recall_encounters(&peer_auth, &options.data_dir, &log)?;
         options.replica.is_replaced = peer_auth.encounters().replaced_by.is_some();
         let (sender, inbound) = tokio::sync::mpsc::channel(INBOUND_MAX);
@@ -75,15 +75,10 @@ impl Node {
         let links = consensus.enter(start_links).map_err(peer_port)?;
 
         if log.genesis.is_none() {
-            let newcomer = BlankNode {
-                cluster_name: options.cluster_name.clone(),
-                name: options.name.clone(),
-                seeds: options.seeds.clone(),
-                tls: &tls,
-                peer_auth: &peer_auth,
-                starting,
-            };
-            let genesis = find_cluster(&newcomer, &links).await?;
+            let (cluster_name, name) = (&options.cluster_name, &options.name);
+            let (tls, links, peer_auth) = (&tls, &links, &peer_auth);
+            let node = BlankNode { cluster_name, name, tls, links, peer_auth, starting };
+            let genesis = find_cluster(&node).await?;
             raft_store.set_genesis(&genesis)?;
             log::info!(cluster = %genesis.cluster, "this node now belongs to a cluster");
             log.genesis = Some(genesis);
@@ -125,30 +120,24 @@ impl Node {
         if follows_clock {
             tokio::spawn(node.clone().record_contact());
         }
-        spawn_tasks(&node, &starting.past, reports);
+        spawn_tasks(&node, &starting.mode, reports);
         Ok(node)
     }
 }
 
+fn bootstrap(options: &Options, mode: &StartMode, known_peers: &KnownPeers) -> Bootstrap {
+    let (name, seeds, rng) = (options.name.clone(), options.seeds.clone(), Rng::new(random_u64()));
+    Bootstrap::new(name, seeds, mode.clone(), known_peers.claim(), rng, Clock.instant())
+}
+
 /// Returns the identity of the cluster that a blank node joins or creates.
-async fn find_cluster(node: &BlankNode<'_>, links: &Links) -> Result<Genesis, StartError> {
-    let rng = || Rng::new(random_u64());
-    let by_itself = async {
-        match node.starting.past.has_voter_list() {
-            true => Ok(empty_voter::run(node, links, rng()).await),
-            false => bootstrap::run(node, rng()).await,
-        }
-    };
-    let genesis = tokio::select! {
-        genesis = by_itself => genesis,
-        genesis = requested::run(node, links, rng()) => Ok(genesis),
-    };
-    match genesis {
-        Ok(_) => node.peer_auth.consent().end(),
+async fn find_cluster(node: &BlankNode<'_>) -> Result<Genesis, StartError> {
+    let found = node.find_cluster().await;
+    if found.is_err() {
         // Closes the peer port, so that another start can use it.
-        Err(_) => links.shutdown().await,
+        node.links.shutdown().await;
     }
-    genesis
+    found
 }
 
 fn open_log(options: &Options) -> Result<(RaftStore, RecoveredLog), StartError> {
@@ -183,7 +172,7 @@ fn link_options(options: &Options) -> peer::Options {
 }
 
 /// Starts the tasks that act on what peers say, and that watch over the cluster's identity.
-fn spawn_tasks(node: &Node, past: &Past, mut reports: UnboundedReceiver<PeerReport>) {
+fn spawn_tasks(node: &Node, mode: &StartMode, mut reports: UnboundedReceiver<PeerReport>) {
     let shared = Arc::clone(&node.shared);
     tokio::spawn(async move {
         while let Some(report) = reports.recv().await {
@@ -196,7 +185,7 @@ fn spawn_tasks(node: &Node, past: &Past, mut reports: UnboundedReceiver<PeerRepo
     tokio::spawn(node.clone().record_rival_revision());
     tokio::spawn(node.clone().observe_misled_voter());
     tokio::spawn(node.clone().stop_if_replaced(node.record_outages()));
-    if past.has_voter_list() {
+    if mode.has_voter_list() {
         tokio::spawn(node.clone().dial_listed_addresses());
     }
 }
@@ -241,21 +230,11 @@ fn voters(log: &RecoveredLog) -> BTreeSet<String> {
     log.membership().map(|membership| membership.voter_names()).unwrap_or_default()
 }
 
-fn first_known_peers(options: &Options, past: &Past, log: &RecoveredLog) -> KnownPeers {
-    let members_digest = match past {
-        // No configuration has an empty list, so no bootstrapping node counts this node as one of
-        // its own.
-        Past::Member { .. } => Bootstrap::members_digest(&BTreeMap::new()),
-        _ => Bootstrap::members_digest(&options.seeds),
-    };
-
+fn first_known_peers(options: &Options, mode: &StartMode, log: &RecoveredLog) -> KnownPeers {
     let claim = |state| Claim::new(log.identity.node, log.boot, options.replica.format, state);
 
     match &log.genesis {
-        None => KnownPeers::blank(Claim {
-            awaits_restore: *past == Past::DeclaredForRestore,
-            ..claim(ClaimedState::Blank { members_digest })
-        }),
+        None => KnownPeers::blank(mode.blank_state(&options.seeds, claim)),
         Some(genesis) => {
             let last = log.entries.last();
             let (last_term, last_index) =

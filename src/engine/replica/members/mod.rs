@@ -30,7 +30,6 @@
 //! the vote wait no longer than they would for an election.
 
 pub(super) mod addresses;
-pub(super) mod bootstrap;
 pub(super) mod known_peers;
 pub(super) mod last_member;
 pub(super) mod learner_changes;

@@ -1,12 +1,12 @@
 //! Handles `POST /v1/bootstrap`, the only write that a node accepts before it has a cluster.
 //!
-//! `node/identity/requested.rs` executes it.
+//! `node/identity/bootstrap.rs` executes it.
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use http::{Request, Response, StatusCode};
-use quorumd_engine::replica::Beginning;
+use quorumd_engine::bootstrap::Beginning;
 
 use crate::api::context::Context;
 use crate::node::{BootstrapOutcome, Starting};

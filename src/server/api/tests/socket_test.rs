@@ -10,7 +10,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::handshake;
 use hyper_util::rt::TokioIo;
-use quorumd_engine::replica::Seed;
+use quorumd_engine::bootstrap::Seed;
 use quorumd_engine::state::{QueueKind, QueueName};
 use quorumd_engine::wire::FORMAT;
 use serde_json::{Value, json};
@@ -63,7 +63,7 @@ fn services(node: &Node, directory: &Path) -> Services {
         renewed: None,
         listed: BTreeMap::new(),
         secret_file: None,
-        declared_past: crate::node::Past::Declared,
+        declared_start_mode: crate::node::StartMode::Auto,
         member_file: MemberFile::new("test", "n1", &certificate, &config),
     };
     Services {

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use anyhow::anyhow;
-use quorumd_engine::replica;
+use quorumd_engine::bootstrap;
 
 use super::run_options::or_generated;
 use super::{access, daemon_user, volume};
@@ -16,7 +16,7 @@ use crate::config::{self, Bootstrap, Config, Declared, Finding, MemberRole, Seed
 use crate::daemon::process::exit::{ExitCode, Failure, print_line, report_result};
 use crate::daemon::process::sockets;
 use crate::enroll::{EnrollOptions, MemberFile, secret_warning};
-use crate::node::{Past, free_bytes};
+use crate::node::{StartMode, free_bytes};
 use crate::pki::{
     Authority, Credentials, ExpiryKind, GuardedFiles, PkiError, is_pipe, loose_secret,
     public_secret, replace_obstacle,
@@ -166,7 +166,7 @@ pub(crate) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
     let seed = |(name, seed): (&String, &Seed)| {
         let address = seed.address.clone();
         let voter = seed.role == MemberRole::Voter;
-        (name.clone(), replica::Seed { address, voter })
+        (name.clone(), bootstrap::Seed { address, voter })
     };
     EnrollOptions {
         authority: config.authority.clone(),
@@ -176,10 +176,10 @@ pub(crate) fn enroll_options(config: &Config, file: &Path) -> EnrollOptions {
         listed: config.members.iter().map(seed).collect(),
         member_file: MemberFile::new(&config.cluster, &config.name, &config.tls.cert, file),
         secret_file: config.secret_file().map(Path::to_owned),
-        declared_past: match config.bootstrap {
-            Bootstrap::Auto => Past::Declared,
-            Bootstrap::Never => Past::DeclaredOnce,
-            Bootstrap::Restore => Past::DeclaredForRestore,
+        declared_start_mode: match config.bootstrap {
+            Bootstrap::Auto => StartMode::Auto,
+            Bootstrap::Never => StartMode::Never,
+            Bootstrap::Restore => StartMode::Restore,
         },
     }
 }

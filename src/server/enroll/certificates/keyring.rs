@@ -196,7 +196,7 @@ mod tests {
             renewed: None,
             listed: [].into(),
             secret_file: None,
-            declared_past: crate::node::Past::Declared,
+            declared_start_mode: crate::node::StartMode::Auto,
             member_file: MemberFile::new("blue", "n1", &path, &path),
         }));
         let load = || Keyring::new(options.clone());

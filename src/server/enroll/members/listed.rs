@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorumd_engine::bootstrap::Seed;
 use quorumd_engine::raft::Membership;
-use quorumd_engine::replica::{MemberStatus, ReplicaStatus, Seed};
+use quorumd_engine::replica::{MemberStatus, ReplicaStatus};
 
 /// Describes how the members of the cluster differ from those in the configuration file. The
 /// differences are only reported: after the first boot, the file only has addresses to dial.

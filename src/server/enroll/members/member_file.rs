@@ -12,14 +12,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorumd_base::log;
-use quorumd_engine::replica::Seed;
+use quorumd_engine::bootstrap::Seed;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::enroll::state::options::{EnrollOptions, LiveOptions, MemberFile};
 use crate::enroll::state::records::decode;
-use crate::node::{Member, Node, NodeStatus, Past, Topic, sleep_at_most};
+use crate::node::{Member, Node, NodeStatus, StartMode, Topic, sleep_at_most};
 use crate::pki::{PkiError, replace_file};
 
 /// Longest time between two comparisons of the file with the members.
@@ -98,23 +98,23 @@ impl MemberFile {
     }
 
     /// Returns what the file records. A damaged file counts as a membership.
-    fn past(&self) -> Past {
+    fn start_mode(&self) -> StartMode {
         let newest_first = self.writable().into_iter().chain(self.places());
         let recorded = newest_first.filter(|path| path.exists()).find_map(|path| {
             let content = match read(path) {
                 Some(it) if it.cluster != self.cluster => return None,
                 // A file that the daemon cannot replace would stay new for ever.
                 Some(it) if it.cluster_id.is_none() => {
-                    return (self.writable() == Some(path)).then_some(Past::New);
+                    return (self.writable() == Some(path)).then_some(StartMode::New);
                 }
                 content => content.unwrap_or_default(),
             };
             let seed = |voter| move |(name, address)| (name, Seed { address, voter });
             let learners = content.learners.into_iter().map(seed(false));
             let members = learners.chain(content.voters.into_iter().map(seed(true))).collect();
-            Some(Past::Member { members })
+            Some(StartMode::FormerMember { members })
         });
-        recorded.unwrap_or(Past::Unknown)
+        recorded.unwrap_or(StartMode::Unknown)
     }
 }
 
@@ -123,18 +123,18 @@ fn read(path: &Path) -> Option<Content> {
 }
 
 /// Returns what this host knows about earlier clusters.
-pub fn past(options: &EnrollOptions) -> Past {
+pub fn start_mode(options: &EnrollOptions) -> StartMode {
     if options.secret_file.is_some() {
-        return options.declared_past.clone();
+        return options.declared_start_mode.clone();
     }
-    options.member_file.past()
+    options.member_file.start_mode()
 }
 
 /// Returns a warning if the node would not find its cluster after the loss of its data.
 pub(crate) fn warning(options: &EnrollOptions, status: &NodeStatus) -> Option<String> {
     let file = &options.member_file;
     let has_grown = options.listed.len() == 1 && status.replica.members.len() > 1;
-    (has_grown && !matches!(file.past(), Past::Member { .. })).then(|| {
+    (has_grown && !matches!(file.start_mode(), StartMode::FormerMember { .. })).then(|| {
         format!(
             "the daemon cannot write {}, in which this host remembers its cluster: let it write \
              in that directory, or add the other voters to `members` in the configuration",
@@ -177,7 +177,7 @@ mod tests {
     use std::collections::BTreeMap;
     use std::fs;
 
-    use super::{MemberFile, Past, Seed};
+    use super::{MemberFile, Seed, StartMode};
 
     #[test]
     fn the_file_is_found_beside_the_configuration_and_counts_even_if_it_is_damaged() {
@@ -188,7 +188,7 @@ mod tests {
         fs::create_dir(at("tls")).unwrap();
         let path = at("tls/n1.member");
         assert_eq!(file.write_as_new().unwrap(), path);
-        assert_eq!(file.past(), Past::New);
+        assert_eq!(file.start_mode(), StartMode::New);
         let text = r#"{"cluster":"blue","cluster_id":"1f","voters":{"n2":"a:1"},"learners":{}}"#;
         let n2 = ("n2".to_owned(), Seed { address: "a:1".to_owned(), voter: true });
         for (text, members) in [
@@ -198,8 +198,9 @@ mod tests {
             (&text.replace("blue", "green"), None),
         ] {
             fs::write(&path, text).unwrap();
-            let wanted = members.map_or(Past::Unknown, |members| Past::Member { members });
-            assert_eq!(file.past(), wanted, "{text}");
+            let wanted =
+                members.map_or(StartMode::Unknown, |members| StartMode::FormerMember { members });
+            assert_eq!(file.start_mode(), wanted, "{text}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorumd_base::Span;
-use quorumd_engine::replica::Seed;
+use quorumd_engine::bootstrap::Seed;
 use tokio::sync::watch;
 
 use crate::pki::GuardedFiles;
@@ -28,7 +28,7 @@ pub struct EnrollOptions {
     /// The cluster secret, if the configuration has a list of `voters`.
     pub secret_file: Option<PathBuf>,
     /// What `bootstrap` says about the past of a voter with a secret.
-    pub declared_past: crate::node::Past,
+    pub declared_start_mode: crate::node::StartMode,
 }
 
 /// The options in force, which a reload replaces.

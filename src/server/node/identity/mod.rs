@@ -3,10 +3,7 @@
 //! Start at `bootstrap.rs` for a blank node, and at `peer_auth.rs`, which judges each hello.
 
 pub(super) mod bootstrap;
-mod consent;
 mod continuity;
-pub(super) mod empty_voter;
 pub(super) mod peer_auth;
 pub(super) mod request;
-pub(super) mod requested;
 pub(super) mod starting;

@@ -6,16 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock};
 use std::time::Instant;
 
-use quorumd_base::{Boot, Epoch, JOIN_PREFIX, NodeId, limits, lock, read_lock};
-use quorumd_engine::replica::{Beginning, KnownPeers, View};
+use quorumd_base::{Boot, Epoch, JOIN_PREFIX, NodeId, lock, read_lock};
+use quorumd_engine::bootstrap::Bootstrap;
+use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::split_brain::encounters::Encounters;
-use quorumd_engine::wire::{Claim, ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass};
+use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal, LinkClass};
 use tokio::sync::{Notify, mpsc};
 
-use super::bootstrap::Past;
-use super::consent::Consent;
 use super::continuity::Continuity;
-use super::empty_voter::{Obstacle, Signs};
 use crate::node::process::clock::Clock;
 use crate::node::process::error::Ended;
 use crate::peer::{LinkChange, Marks, PeerAuth, is_probe};
@@ -27,14 +25,12 @@ pub(crate) struct NodePeerAuth {
     has_replica: AtomicBool,
     /// The applied state, once the node runs.
     pub(crate) view: OnceLock<Arc<RwLock<View>>>,
-    /// The last claim of each node that sent a hello while this one was blank.
-    hellos: Mutex<BTreeMap<String, Claim>>,
-    /// Notified only about news, because blank nodes would otherwise wake each other without end.
-    pub(super) hellos_changed: Notify,
+    /// Decides while the node is blank.
+    bootstrap: Mutex<Bootstrap>,
+    /// Holds a permit if it has responded to a hello, and so may decide otherwise.
+    pub(super) blank_node_dialed: Notify,
     pub(crate) self_probe: SelfProbe,
-    past: Past,
-    signs: Mutex<Signs>,
-    consent: Mutex<Consent>,
+    has_voter_list: bool,
     encounters: Mutex<Encounters>,
     /// Holds a permit if a node of another cluster has sent an overlap.
     pub(crate) overlap_reported: Notify,
@@ -87,7 +83,7 @@ impl NodePeerAuth {
     pub(crate) fn new(
         known_peers: KnownPeers,
         voters_before: BTreeSet<String>,
-        past: &Past,
+        bootstrap: Bootstrap,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<PeerReport>) {
         // Unbounded, because such events are rare, or end the process.
         let (reports, receiver) = mpsc::unbounded_channel();
@@ -95,12 +91,10 @@ impl NodePeerAuth {
             known_peers: Mutex::new(Arc::new(Mutex::new(known_peers))),
             has_replica: AtomicBool::new(false),
             view: OnceLock::new(),
-            hellos: Mutex::default(),
-            hellos_changed: Notify::new(),
+            has_voter_list: bootstrap.mode().has_voter_list(),
+            bootstrap: Mutex::new(bootstrap),
+            blank_node_dialed: Notify::new(),
             self_probe: SelfProbe::new(),
-            past: past.clone(),
-            signs: Mutex::new(Signs::new()),
-            consent: Mutex::default(),
             encounters: Mutex::default(),
             overlap_reported: Notify::new(),
             suspect_found: Notify::new(),
@@ -119,19 +113,8 @@ impl NodePeerAuth {
         self.has_replica.store(true, Ordering::Release);
     }
 
-    /// Returns the nodes that have sent a hello to this blank node: other blank members, and
-    /// members that miss this node or want to add it.
-    pub(super) fn hellos(&self) -> BTreeMap<String, Claim> {
-        lock(&self.hellos).clone()
-    }
-
-    pub(crate) fn consent(&self) -> MutexGuard<'_, Consent> {
-        lock(&self.consent)
-    }
-
-    /// Returns the signs of a cluster that this blank node has seen.
-    pub(super) fn signs(&self) -> MutexGuard<'_, Signs> {
-        lock(&self.signs)
+    pub(super) fn bootstrap(&self) -> MutexGuard<'_, Bootstrap> {
+        lock(&self.bootstrap)
     }
 
     pub(crate) fn encounters(&self) -> MutexGuard<'_, Encounters> {
@@ -182,53 +165,6 @@ impl NodePeerAuth {
             self.overlap_reported.notify_one();
         }
         response
-    }
-
-    /// Returns the response of this node while it is blank, and notes who sent the hello.
-    fn respond_as_blank(&self, hello: &Hello, response: HelloAnswer) -> HelloAnswer {
-        let from_member = matches!(hello.claim.state, ClaimedState::Member { .. });
-        let not_ready = HelloAnswer::Refused(HelloRefusal::NotReady);
-        let (counts, response) = match self.past {
-            _ if from_member => {
-                self.signs().dialed(Obstacle::Member(hello.name.clone()));
-                (true, response)
-            }
-            _ if !self.consent().allows_setting() => (false, not_ready),
-            Past::Declared | Past::DeclaredForRestore if !self.signs().is_quiet() => {
-                (false, not_ready)
-            }
-            Past::Declared | Past::DeclaredForRestore | Past::New => {
-                (matches!(response, HelloAnswer::Blank { .. }), response)
-            }
-            Past::DeclaredOnce | Past::Member { .. } | Past::Unknown => (false, not_ready),
-        };
-        let mut hellos = lock(&self.hellos);
-        let has_room = hellos.len() < limits::MEMBERS_MAX || hellos.contains_key(&hello.name);
-        if has_room && counts {
-            let before = hellos.insert(hello.name.clone(), hello.claim.clone());
-            if before.as_ref() != Some(&hello.claim) {
-                self.hellos_changed.notify_one();
-            }
-        }
-        response
-    }
-
-    /// Returns the response of this blank node to one on which an operator waits for a new cluster.
-    fn respond_to_request(&self, hello: &Hello, own: Claim) -> HelloAnswer {
-        let is_quiet = self.signs().is_quiet();
-        let mut consent = self.consent();
-        let wanted = if hello.claim.awaits_restore { Beginning::Backup } else { Beginning::Empty };
-        let same_list = ClaimedState::Blank { members_digest: consent.request_digest() };
-        if wanted == Beginning::Empty && consent.has_restore() {
-            // This claim is an objection, which ends the other request.
-            HelloAnswer::Blank { claim: Claim { has_request: true, awaits_restore: true, ..own } }
-        } else if hello.claim.state != same_list {
-            HelloAnswer::Refused(HelloRefusal::ListedMembersDiffer)
-        } else if is_quiet && consent.give(&hello.to_name, &hello.name, wanted) {
-            HelloAnswer::Blank { claim: own }
-        } else {
-            HelloAnswer::Refused(HelloRefusal::NotReady)
-        }
     }
 
     fn known_peers(&self) -> Arc<Mutex<KnownPeers>> {
@@ -338,14 +274,13 @@ impl PeerAuth for NodePeerAuth {
             return self.respond_to_probe(hello, response, known_peers.claim());
         }
         if known_peers.cluster().is_none() {
-            if hello.claim.has_request {
-                return self.respond_to_request(hello, known_peers.claim());
-            }
-            return self.respond_as_blank(hello, response);
+            let response = self.bootstrap().respond(hello, response, Clock.instant());
+            self.blank_node_dialed.notify_one();
+            return response;
         }
         match &response {
             HelloAnswer::Accepted { claim } if hello.to_node.is_some_and(|it| it != claim.node) => {
-                if self.past.has_voter_list() {
+                if self.has_voter_list {
                     self.encounters().expecting_successor.set(hello.name.clone(), Clock.instant());
                 }
             }
@@ -432,17 +367,23 @@ impl PeerAuth for NodePeerAuth {
 #[cfg(test)]
 mod tests {
 
-    use quorumd_base::{Boot, Index, NodeId};
+    use quorumd_base::{Boot, Index, Instant, NodeId, Rng};
+    use quorumd_engine::bootstrap::{Bootstrap, Seed, StartMode};
     use quorumd_engine::replica::KnownPeers;
     use quorumd_engine::wire::{Claim, FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass};
     use tokio::sync::mpsc::UnboundedReceiver;
 
-    use super::{NodePeerAuth, Past, PeerReport};
+    use super::{NodePeerAuth, PeerReport};
     use crate::peer::PeerAuth;
 
     fn claim(node: u64) -> Claim {
         let state = crate::fixtures::member_state();
         Claim::new(NodeId(node), Boot(1), FORMAT, state)
+    }
+
+    fn bootstrap() -> Bootstrap {
+        let seeds = [("n1".to_owned(), Seed { address: "n1:1".to_owned(), voter: true })].into();
+        Bootstrap::new("n1".to_owned(), seeds, StartMode::New, claim(1), Rng::new(1), Instant::ZERO)
     }
 
     /// Returns the `NodePeerAuth` of the first of `count` voters, and its reports.
@@ -452,7 +393,7 @@ mod tests {
         let committed = (Index(5), membership);
         let known_peers = KnownPeers::member(claim(1), genesis, committed, Vec::new());
         // The node has started when n2 was the only voter.
-        NodePeerAuth::new(known_peers, ["n2".to_owned()].into(), &Past::New)
+        NodePeerAuth::new(known_peers, ["n2".to_owned()].into(), bootstrap())
     }
 
     #[test]
@@ -503,7 +444,7 @@ mod tests {
         let mut genesis = crate::fixtures::genesis(membership.clone());
         genesis.revision = Some(quorumd_base::Revision(9));
         let known_peers = KnownPeers::member(claim(1), genesis, (Index(5), membership), Vec::new());
-        let declared = NodePeerAuth::new(known_peers, [].into(), &Past::New);
+        let declared = NodePeerAuth::new(known_peers, [].into(), bootstrap());
 
         for (peer_auth, mut reports) in [(linked, reports_of_linked), declared] {
             let refused = HelloAnswer::Refused(HelloRefusal::ClusterIdentity);

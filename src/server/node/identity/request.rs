@@ -1,20 +1,17 @@
-//! An operator's request for a new cluster, and its outcomes. `requested.rs` executes it.
+//! An operator's request for a new cluster, and its outcomes. `bootstrap.rs` executes it.
 //!
 //! A request exists only in memory, and only while its caller waits. It either gets the outcome
 //! `Created`, or creates nothing at any time. While a restore waits, requests for an empty cluster
 //! are refused.
 
-use std::fmt;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorumd_engine::replica::Beginning;
+use quorumd_engine::bootstrap::{Beginning, BootstrapRefusal};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
-
-use super::starting::NO_MAJORITY;
 
 /// The end of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,62 +24,6 @@ pub enum BootstrapOutcome {
     Refused(BootstrapRefusal),
     /// The time is up. Contains what was missing.
     TimedOut(String),
-}
-
-/// Why a node creates no cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BootstrapRefusal {
-    /// Two data directories have the same incarnation.
-    Copied,
-    /// This member has the data of a cluster.
-    HasData(String),
-    /// The host is about to bootstrap a cluster without any request.
-    NewHost,
-    /// The node is a learner, or has joined with a token.
-    NoVoter,
-    /// A restore waits on the voter with this name, or else on this node.
-    Restoring(Option<String>),
-    /// The host at this IP address has another CA, and dials the node as its peer.
-    Stranger(std::net::IpAddr),
-}
-
-impl fmt::Display for BootstrapRefusal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Copied => write!(
-                f,
-                "the data directory of one voter is a copy of another's: empty both, and restart \
-                 their daemons"
-            ),
-            Self::HasData(name) => write!(
-                f,
-                "{name} has the data of one: start its voters with their volumes mounted; \
-                 {NO_MAJORITY}; to give that data up, stop all members that have any, empty their \
-                 data directories, and restart all voters"
-            ),
-            Self::NewHost => write!(
-                f,
-                "this host was set up for a new cluster, which begins by itself once all its \
-                 `members` are up"
-            ),
-            Self::NoVoter => write!(
-                f,
-                "this node's configuration does not list it as a voter: run the command on a \
-                 listed voter, or on the host that ran `quorumd init`"
-            ),
-            Self::Restoring(voter) => write!(
-                f,
-                "a restore is waiting to start the cluster from a backup on {}: let it finish, or \
-                 stop it if you want an empty cluster",
-                voter.as_deref().unwrap_or("this node")
-            ),
-            Self::Stranger(ip) => write!(
-                f,
-                "{ip} has another secret or CA, and dials this node as its peer: give all voters \
-                 the same secret, or stop the daemon there"
-            ),
-        }
-    }
 }
 
 /// A request, as the node sees it.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use quorumd_engine::replica::Seed;
+use quorumd_engine::bootstrap::Seed;
 
 /// The settings of a node.
 #[derive(Debug)]

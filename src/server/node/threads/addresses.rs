@@ -16,9 +16,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use quorumd_base::{NodeId, limits, log};
+use quorumd_engine::bootstrap::Seed;
 use quorumd_engine::raft::Member;
 use quorumd_engine::raft::Role;
-use quorumd_engine::replica::{AddressChange, Event, Seed};
+use quorumd_engine::replica::{AddressChange, Event};
 use quorumd_engine::wire::PeerMessage;
 use quorumd_support::os::Backoff;
 use tokio::task::JoinSet;
