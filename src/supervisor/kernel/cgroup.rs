@@ -20,7 +20,7 @@ pub(crate) struct Cgroup(pub(crate) String);
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct BlockedThread {
     pub(crate) description: String,
-    context_switches: String,
+    pub(crate) context_switches: String,
 }
 
 impl Cgroup {

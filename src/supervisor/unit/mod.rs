@@ -19,6 +19,7 @@ pub(super) mod state;
 pub(super) mod stop_command;
 mod stop_monitor;
 mod stop_order;
+mod stop_progress;
 mod strays;
 mod supervision;
 pub(super) mod systemctl;

@@ -1,32 +1,29 @@
 //! Reports a stop that makes no progress, and ends it with a reset if the service asks for that.
+//! `stop_progress.rs` decides, and this file waits and acts.
 
 use std::future::pending;
 use std::io;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use quorumd_client::messages::ServiceReport;
 use quorumd_client::{CandidateState, Client, HexId};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::group::UnitGroup;
 use super::killer::{Killer, kill_bystanders};
+use super::stop_progress::{
+    FailedStop, Host, Remedy, SAMPLE_AFTER, Sample, StopProgress, hung_thread,
+};
 use super::systemctl;
-use crate::fence::Fence;
 use crate::fence::deadlines::DeadlineLink;
 use crate::fence::failed_stop::claim_reset;
-use crate::kernel::cgroup::BlockedThread;
 use crate::listing::Listing;
 use crate::reporter::Reporter;
 use crate::watchdog::report;
 
-const SAMPLE_EVERY: Duration = Duration::from_secs(2);
-/// A stop has failed when it has had an obstacle for this long.
-const FAILED_AFTER: Duration = Duration::from_secs(10);
 /// A stop that somebody else has begun hangs if one of its threads has not run for this long.
 const OTHER_STOP_HANGS_AFTER: Duration = Duration::from_secs(5);
-/// With `fence: watchdog`, the host is reset after this time. It outlasts the failover of a
-/// storage path, which begins with SCSI's command timeout of 30 s.
-const RESET_AFTER: Duration = Duration::from_secs(60);
 /// The time between a last SIGKILL and the reset.
 const LAST_CHANCE: Duration = Duration::from_secs(3);
 
@@ -39,12 +36,6 @@ pub(super) struct StopMonitor<'a> {
     pub(super) lease: HexId,
 }
 
-#[derive(Default)]
-struct Sample {
-    blocked: Vec<(String, BlockedThread)>,
-    writes: Option<u64>,
-}
-
 /// Returns the reason to give up the service when a stop hangs that this supervisor has not begun,
 /// as in `systemctl restart` or after a crash. systemd would take minutes to report a failure.
 pub(super) async fn until_other_stop_hangs(units: &UnitGroup) -> String {
@@ -53,7 +44,7 @@ pub(super) async fn until_other_stop_hangs(units: &UnitGroup) -> String {
         sleep(OTHER_STOP_HANGS_AFTER).await;
 
         let before = std::mem::replace(&mut hung, units.blocked_threads_of_stopping());
-        if let Some((unit, _)) = hung.iter().find(|&thread| before.contains(thread)) {
+        if let Some((unit, _)) = hung_thread(&before, &hung) {
             return format!("the stop of {unit} hangs");
         }
     }
@@ -70,92 +61,72 @@ impl StopMonitor<'_> {
     }
 
     async fn watch(&self, reason: String) -> String {
-        let mut sample = Sample::default();
-        let mut progress_at = Instant::now();
-        let mut excused_at = progress_at;
-
         // A slow stop after a failure prolongs an outage, even if it makes progress.
         let prefix = if self.units.has_failed.get() { ServiceReport::NOT_WORKING } else { "" };
         let reason = format!("{prefix}{reason}");
-        let mut has_warned = false;
-        let mut shown = reason.clone();
+
+        let began = Instant::now();
+        let mut progress = StopProgress::new(&reason);
+        let mut next_sample = SAMPLE_AFTER;
         loop {
-            sleep(SAMPLE_EVERY).await;
+            sleep_until(began + next_sample).await;
 
-            // This also excuses blocked threads, which are normal during the import of a pool.
-            let is_excused = self.units.has_bounded_wait();
-            if is_excused {
-                excused_at = Instant::now();
-            }
-
-            let detail = match self.obstacle(&mut sample) {
-                Some(obstacle) if progress_at.elapsed() >= FAILED_AFTER => {
-                    if !std::mem::replace(&mut has_warned, true) {
-                        let name = self.units.name();
-                        self.reporter.warn_journal(&format!("cannot stop {name}: {obstacle}"));
-                    }
-                    let stuck_for = progress_at.max(excused_at).elapsed();
-                    let remedy = if is_excused {
-                        "; the unit gets all of its TimeoutStartSec=".to_owned()
-                    } else if self.units.fence() != Fence::None {
-                        self.escalate(stuck_for).await
-                    } else if stuck_for >= RESET_AFTER && self.is_abandoned().await {
-                        return format!("shutting down after a failed stop: {obstacle}");
-                    } else {
-                        String::new()
-                    };
-                    format!("{}{obstacle}{remedy}", ServiceReport::CANNOT_STOP)
-                }
-                Some(_) => reason.clone(),
-                None => {
-                    progress_at = Instant::now();
-                    reason.clone()
-                }
+            let sample = self.sample();
+            let detail = match progress.observe(began.elapsed(), sample) {
+                None => reason.clone(),
+                Some(failed) => match self.apply_remedy(&failed).await {
+                    ControlFlow::Continue(detail) => detail,
+                    ControlFlow::Break(failure) => return failure,
+                },
             };
 
             self.listing.set(CandidateState::Stopping, &detail);
-            if detail != shown {
+            let end = progress.end_round(began.elapsed(), &detail);
+            if end.is_news {
                 report(self.reporter, &format!("stopping {}: {detail}", self.units.name()));
-                shown = detail;
             }
+            next_sample = end.next_sample;
         }
     }
 
-    /// Returns what has kept the stop from progressing since the last sample, and takes the next.
-    /// A unit that is merely slow is no obstacle, and gets all its `TimeoutStopSec=`.
-    fn obstacle(&self, sample: &mut Sample) -> Option<String> {
-        let next =
-            Sample { blocked: self.units.blocked_threads(), writes: self.units.unmount_progress() };
-        let before = std::mem::replace(sample, next);
-        if before.writes.is_some() && sample.writes > before.writes {
-            return None;
+    fn sample(&self) -> Sample {
+        Sample {
+            is_excused: self.units.has_bounded_wait(),
+            blocked: self.units.blocked_threads(),
+            writes: self.units.unmount_progress(),
+            obstacle: self.units.obstacle(),
+        }
+    }
+
+    /// Continues with the detail to report, or breaks with the reason to give up.
+    async fn apply_remedy(&self, failed: &FailedStop) -> ControlFlow<String, String> {
+        let (obstacle, fence) = (&failed.obstacle, self.units.fence());
+        if failed.is_first {
+            self.reporter.warn_journal(&format!("cannot stop {}: {obstacle}", self.units.name()));
         }
 
-        match sample.blocked.iter().find(|&thread| before.blocked.contains(thread)) {
-            Some((unit, thread)) => {
-                Some(format!("{} of {unit} hangs in the kernel", thread.description))
+        let is_abandoned = failed.depends_on_host(fence)
+            && self.units.awaits_operator()
+            && systemctl::is_shutting_down().await;
+        let host = if is_abandoned { Host::Abandoned } else { Host::Attended };
+
+        let remark = match failed.remedy(fence, self.units.id.as_ref(), host) {
+            Remedy::Wait(remark) => remark,
+            Remedy::GiveUp => {
+                let failure = format!("shutting down after a failed stop: {obstacle}");
+                return ControlFlow::Break(failure);
             }
-            None => self.units.obstacle(),
-        }
+            Remedy::ResetIfAllowed(id) => match claim_reset(self.client, id, self.lease).await {
+                Ok(()) => self.reset().await,
+                Err(objection) => format!("; the host is not reset, because {objection}"),
+            },
+            Remedy::Reset => self.reset().await,
+        };
+        ControlFlow::Continue(format!("{}{obstacle}{remark}", ServiceReport::CANNOT_STOP))
     }
 
-    /// Nobody can log in to a host that shuts down, and the cluster is losing it anyway.
-    async fn is_abandoned(&self) -> bool {
-        self.units.awaits_operator() && systemctl::is_shutting_down().await
-    }
-
-    /// Resets the host if that is due and allowed. Otherwise returns the end of the report.
-    async fn escalate(&self, stuck_for: Duration) -> String {
-        let is_abandoned = self.is_abandoned().await;
-        let may_reset = is_abandoned || self.units.fence() == Fence::Watchdog;
-        let (true, Some(id)) = (may_reset, &self.units.id) else { return String::new() };
-        if stuck_for < RESET_AFTER {
-            return format!("; the host may be reset when this has lasted {RESET_AFTER:?}");
-        }
-        if !is_abandoned && let Err(objection) = claim_reset(self.client, id, self.lease).await {
-            return format!("; the host is not reset, because {objection}");
-        }
-
+    /// Resets the host. Returns only if that fails, with a remark for the report.
+    async fn reset(&self) -> String {
         // If the killing completes the stop, this future is dropped and the host stays up.
         report(self.reporter, "resetting this host unless SIGKILL ends the stop");
         let mut killer = Killer::default();
