@@ -94,6 +94,7 @@ const PURE: &[&str] = &[
     "src/supervisor/unit/lifecycle.rs",
     "src/supervisor/unit/stop_command.rs",
     "src/supervisor/unit/stop_order.rs",
+    "src/supervisor/unit/stop_progress.rs",
 ];
 
 /// The programs outside of the library, and what they may import from it.
