@@ -93,7 +93,9 @@ impl Candidate {
     /// loop around `select!`.
     pub async fn step(&mut self, length: Duration, wait: Duration) -> Result<Option<Step>, Error> {
         let step = self.step_with(whole_millis(length), None, wait).await?;
-        self.relied_until = step.iter().map(|it| it.valid_until).fold(self.relied_until, Ord::max);
+        if let Some(step) = step {
+            self.relied_until = self.relied_until.max(step.valid_until);
+        }
         Ok(step)
     }
 
