@@ -39,7 +39,8 @@ fn locking(mut refusals: Vec<Reply>, valid_for_ms: u64, release: fn() -> Reply) 
 
 /// Returns the requests that a real daemon would commit.
 fn writes(daemon: &ScriptedDaemon) -> Vec<Seen> {
-    let is_read = |seen: &Seen| seen.method == "GET" || seen.target.starts_with("/v1/txn");
+    let is_empty_txn = |seen: &Seen| seen.target.starts_with("/v1/txn") && seen.body == "{}";
+    let is_read = |seen: &Seen| seen.method == "GET" || is_empty_txn(seen);
     let is_write = |seen: &Seen| !is_read(seen) && !seen.target.ends_with("/keepalive");
     daemon.seen().into_iter().filter(is_write).collect()
 }
