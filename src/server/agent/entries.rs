@@ -12,11 +12,8 @@ use super::Grants;
 use super::forward::{Call, Reply};
 use super::uplink::Uplink;
 use crate::host::Caller;
-use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;
-use crate::sidecar::key_scope::KeyScope;
 use crate::sidecar::protocol::{EXITED_HEADER, write_header};
-use crate::sidecar::watched_leases::LeaseProcess;
 use crate::sidecar::watched_locks::{WatchedEntry, require_stream};
 
 /// `POST /v1/elections/{name}`, and `POST /v1/locks/{name}` without `for`
@@ -29,10 +26,7 @@ pub(super) async fn forward(
     if call.param("pid").is_some() {
         require_stream(&call.headers, &call.query)?;
     }
-    let params = Params::parse(call.param("pid"), &["pid"])?;
-    let process = LeaseProcess::named_by(caller, &params)?;
-    KeyScope::of_pid(process.process(), caller, &params).narrow_header(&mut call.headers)?;
-    call.name_process(process.pid().or(caller.pid));
+    let process = call.resolve_process(caller)?;
     call.set_param("pid", None);
 
     let (own_grants, own_uplink, path) = (grants.clone(), uplink.clone(), call.path.clone());

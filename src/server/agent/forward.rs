@@ -20,12 +20,15 @@ use tokio::time::sleep;
 use super::dial::{Link, ORIGIN, jittered};
 use super::uplink::{Health, Uplink};
 use crate::api::routes::route::{Relay, Usage, find as find_route};
+use crate::host::Caller;
 use crate::node::Clock;
 use crate::sidecar::http::params::{Params, find_param};
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::response::encode;
 use crate::sidecar::http::stream::Body;
+use crate::sidecar::key_scope::KeyScope;
 use crate::sidecar::protocol::{GRANTS_PATH, PID_HEADER, SURVEY_HEADER, write_header};
+use crate::sidecar::watched_leases::LeaseProcess;
 
 pub(super) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 /// The longest wait for a member. With the time until a silent one is given up, a long poll ends
@@ -91,6 +94,15 @@ impl Call {
         if let Some(pid) = pid {
             write_header(&mut self.headers, PID_HEADER, &pid);
         }
+    }
+
+    /// Finds the process in `pid`, limits the idempotency key to it, and names it to the member.
+    pub(super) fn resolve_process(&mut self, caller: &Caller) -> Result<LeaseProcess, ApiError> {
+        let params = Params::parse(self.param("pid"), &["pid"])?;
+        let process = LeaseProcess::named_by(caller, &params)?;
+        KeyScope::of_pid(process.process(), caller, &params).narrow_header(&mut self.headers)?;
+        self.name_process(process.pid().or(caller.pid));
+        Ok(process)
     }
 
     pub(super) fn duration(&self, name: &str) -> Result<Option<Span>, ApiError> {

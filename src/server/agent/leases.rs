@@ -13,12 +13,9 @@ use super::Grants;
 use super::forward::{Call, Reply};
 use super::uplink::Uplink;
 use crate::host::Caller;
-use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::ApiError;
 use crate::sidecar::http::stream::Body;
-use crate::sidecar::key_scope::KeyScope;
 use crate::sidecar::protocol::{EXITS_PATH, LEASE_PID_HEADER, write_header};
-use crate::sidecar::watched_leases::LeaseProcess;
 
 /// The fields that the responses to a grant and to a keepalive with `pid` share.
 #[derive(Deserialize)]
@@ -35,10 +32,7 @@ pub(super) async fn forward(
     caller: &Caller,
     mut call: Call,
 ) -> Result<Reply, ApiError> {
-    let params = Params::parse(call.param("pid"), &["pid"])?;
-    let process = LeaseProcess::named_by(caller, &params)?;
-    KeyScope::of_pid(process.process(), caller, &params).narrow_header(&mut call.headers)?;
-    call.name_process(process.pid().or(caller.pid));
+    let process = call.resolve_process(caller)?;
     if call.param("pid").is_some() {
         call.set_param("pid", None);
         write_header(&mut call.headers, LEASE_PID_HEADER, &process.fields());
