@@ -22,6 +22,7 @@ mod json_tree;
 mod members_only;
 mod output;
 mod output_file;
+mod own_rights;
 mod session;
 mod yaml;
 

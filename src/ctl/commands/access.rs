@@ -263,16 +263,3 @@ fn may(rule: &AccessRuleView) -> String {
     }
     parts.join("; ")
 }
-
-/// Returns the request that checks the caller's own right to all keys with a prefix.
-pub(super) fn right_to_prefix(right: AccessRight, prefix: &[u8]) -> AccessCheckRequest {
-    AccessCheckRequest {
-        right,
-        name: Some(String::from_utf8_lossy(prefix).into_owned()),
-        prefix: true,
-        uid: None,
-        gids: Vec::new(),
-        cgroup: None,
-        unit: None,
-    }
-}

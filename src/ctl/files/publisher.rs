@@ -17,9 +17,8 @@ use bytes::Bytes;
 use quorumd_base::{limits, log};
 use quorumd_client::messages::{JumpsAnswer, StatusAnswer};
 use quorumd_client::{
-    AccessCheckRequest, AccessRight, Client, Code, Compare, CompareOp, DeleteOptions, Error, Field,
-    ListOptions, Operand, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, TxnResult,
-    WriteOptions,
+    AccessRight, Client, Code, Compare, CompareOp, DeleteOptions, Error, Field, ListOptions,
+    Operand, PutCondition, PutOptions, Target, TxnOperation, TxnRequest, TxnResult, WriteOptions,
 };
 
 use super::follow::Next;
@@ -35,6 +34,7 @@ use super::published_directory::{PublishedDirectory, Stamp};
 use super::state_file::StateFile;
 use super::target_file::hash;
 use super::writers::Writers;
+use crate::own_rights::right_to_prefix;
 
 /// Time after which a file that a writer keeps open counts as a failure.
 pub(super) const WRITER_PATIENCE: Duration = Duration::from_secs(60);
@@ -323,15 +323,7 @@ impl Publisher {
         directory: &PublishedDirectory,
         before: BTreeMap<String, KeyNow>,
     ) -> Result<(), String> {
-        let request = AccessCheckRequest {
-            right: AccessRight::Read,
-            name: Some(self.note.prefix.clone()),
-            prefix: true,
-            uid: None,
-            gids: Vec::new(),
-            cgroup: None,
-            unit: None,
-        };
+        let request = right_to_prefix(AccessRight::Read, self.note.prefix.as_bytes());
         let access = self.client.check_access(&request).await.map_err(|error| error.to_string())?;
         if !access.allowed {
             return self.probe_keys(directory, before).await.map_err(|error| error.to_string());

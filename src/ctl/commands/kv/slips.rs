@@ -21,8 +21,8 @@ use quorumd_support::terminal::escaped;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use crate::commands::access::right_to_prefix;
 use crate::commands::key_log::pages::read_back;
+use crate::own_rights::right_to_prefix;
 
 /// The check of the right only avoids a warning, so a daemon that hangs must not prolong a command.
 const RIGHT_CHECK_WITHIN: Duration = Duration::from_secs(1);

@@ -12,10 +12,10 @@ use quorumd_client::{Client, Error, KeyChange, ListOptions, Record};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure};
 
 use super::{SERIES_CHANGES_MAX, Series};
-use crate::commands::access::right_to_prefix;
 use crate::commands::key_log::pages::read_back;
 use crate::commands::transfer::capacity::Capacity;
 use crate::commands::transfer::plan::{BATCH_BYTES_MAX, Change, request_bytes};
+use crate::own_rights::right_to_prefix;
 
 /// Number of keys among which one is sought that a deletion of their prefix would not have spared.
 const SURVIVORS_SOUGHT: u64 = 100;
