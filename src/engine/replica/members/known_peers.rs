@@ -66,6 +66,10 @@ impl KnownPeers {
             matches!(claim.state, ClaimedState::Blank { .. }),
             "a node without a cluster identity claims to be a member"
         );
+        Self::empty(claim)
+    }
+
+    fn empty(claim: Claim) -> Self {
         Self {
             claim,
             genesis: None,
@@ -100,19 +104,10 @@ impl KnownPeers {
         // The state may name a newer one.
         let format = genesis.first_state().format().max(FORMAT_MIN);
         let mut known_peers = Self {
-            claim,
             genesis: Some(genesis),
-            committed: Membership::default(),
-            committed_index: Index(0),
-            known: BTreeMap::new(),
             marks: marks.into_iter().map(|mark| (mark.node, mark)).collect(),
-            marks_changed: false,
-            applied: BTreeMap::new(),
-            marks_before_claims: Some(BTreeMap::new()),
-            claims: BTreeMap::new(),
-            removed: VecDeque::new(),
-            claimed_index: Index(0),
             format,
+            ..Self::empty(claim)
         };
 
         known_peers.set_members(membership, known);
