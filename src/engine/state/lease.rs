@@ -86,12 +86,6 @@ impl Leases {
         self.map.len()
     }
 
-    /// Returns the host lease of the newest boot that has one.
-    pub(super) fn host(&self, node: NodeId) -> Option<&Lease> {
-        let boots = self.hosts.range((node, Boot(0))..=(node, Boot(u64::MAX)));
-        boots.last().map(|(_, lease)| &self.map[lease])
-    }
-
     /// Returns true if this boot of a node has a host lease.
     pub(super) fn has_host(&self, node: NodeId, boot: Boot) -> bool {
         self.hosts.contains_key(&(node, boot))

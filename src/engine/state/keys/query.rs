@@ -8,7 +8,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorumd_base::{LeaseId, NodeId, Revision, WallMillis, limits};
+use quorumd_base::{LeaseId, Revision, WallMillis, limits};
 
 use crate::state::{Lease, Record, RevisionEvents, Selection, StateMachine};
 
@@ -239,11 +239,6 @@ impl StateMachine {
     /// Returns the names of all queues that have entries.
     pub fn queue_names(&self) -> impl Iterator<Item = &crate::state::QueueName> {
         self.queues.keys()
-    }
-
-    /// Returns the host lease of the newest boot that has one.
-    pub fn host_lease(&self, node: NodeId) -> Option<&Lease> {
-        self.leases.host(node)
     }
 
     /// Returns the direct children of a lease, in order of their ids.

@@ -199,7 +199,7 @@ fn leases_end_in_parts_and_each_of_them_whole() {
 
     // All these leases are children of one host lease.
     several(&mut log, Bind::Connection);
-    let host = log.machine.host_lease(NodeId(1)).expect("the host lease is their parent").id;
+    let host = log.machine.leases().find_map(|lease| lease.parent).expect("they have a parent");
     let (_, entries) = log.finish(Operation::RevokeLeases { leases: vec![host], by: None });
     assert_eq!((entries, log.machine.lease_count()), (4, 0));
 
