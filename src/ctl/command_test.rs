@@ -1,6 +1,8 @@
 //! Tests which command lines are valid, and what each command requests from the daemon.
 
 use std::ffi::OsString;
+use std::fs;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use clap::{CommandFactory, Parser};
@@ -80,6 +82,37 @@ fn help_lists_every_command_once() {
     visible.sort_unstable();
     listed.sort_unstable();
     assert_eq!(visible, listed);
+}
+
+#[test]
+fn help_shows_the_commands_that_procedures_use() {
+    let mut hidden = Vec::new();
+    let mut pending = vec![("quorumctl".to_owned(), CommandLine::command())];
+    while let Some((line, command)) = pending.pop() {
+        let children = command.get_subcommands();
+        pending.extend(children.map(|it| (format!("{line} {}", it.get_name()), it.clone())));
+        hidden.extend(command.is_hide_set().then_some(line));
+    }
+
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs");
+    for folder in ["guides", "operations", "reference"] {
+        let pages = fs::read_dir(docs.join(folder)).unwrap().map(|it| it.unwrap().path());
+        for page in pages.filter(|it| it.extension().is_some_and(|ending| ending == "md")) {
+            let text = fs::read_to_string(&page).unwrap();
+            for code in text.split("```").skip(1).step_by(2) {
+                let used = hidden.iter().find(|line| code.contains(line.as_str()));
+                assert_eq!(used, None, "{}", page.display());
+            }
+        }
+    }
+}
+
+#[test]
+fn help_of_elect_has_one_default_ttl() {
+    let command = CommandLine::command();
+    let mut options = command.find_subcommand("elect").unwrap().get_arguments();
+    let help = options.find(|it| it.get_long() == Some("ttl")).unwrap().get_help().unwrap();
+    assert!(help.to_string().ends_with("which is 6s]"), "{help}");
 }
 
 #[test]

@@ -47,8 +47,7 @@ pub(crate) struct Elect {
     /// How long to wait to become the leader; 0s: do not wait [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     wait: Option<Duration>,
-    /// How long the leadership lasts after this host fails [default: auto, which is 6s for a
-    /// command, otherwise 10s]
+    /// How long the leadership lasts after this host fails [default: auto, which is 6s]
     #[arg(long, value_name = "DURATION", value_parser = Ttl::parse)]
     ttl: Option<Ttl>,
     /// Free-form description, visible to other users

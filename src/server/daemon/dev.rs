@@ -510,13 +510,16 @@ fn remove_cluster_file(cluster: &DevCluster) -> anyhow::Result<()> {
     }
 }
 
-/// Returns the three requests that applications need, as commands that can be repeated.
+/// Returns the requests that applications need, as commands that can be repeated.
 fn requests(socket: &str) -> String {
     let curl = format!("curl --unix-socket {socket}");
     format!(
-        "# Lead for 5 s, and repeat this to stay the leader. Any other id gets 409.\n\
-         # A program must draw a random id, because two copies with the same id both lead.\n\
-         {curl} -X POST 'http://q/v1/lead/reports?for=5s&id=alice'\n\
+        "# Draw a random id, because two programs with the same id both lead.\n\
+         id=$(cat /proc/sys/kernel/random/uuid)\n\
+         # Lead for 5 s, and repeat this to stay the leader. Any other id gets 409.\n\
+         {curl} -X POST \"http://q/v1/lead/reports?for=5s&id=$id\"\n\
+         # Leave the election when the work has ended.\n\
+         {curl} -X DELETE \"http://q/v1/lead/reports?id=$id\"\n\
          # Wait for a lock, which ends by itself.\n\
          {curl} -X POST 'http://q/v1/locks/order-1?for=2s&wait=20s'\n\
          # Read configuration. Pass the returned revision and epoch to wait for a change.\n\

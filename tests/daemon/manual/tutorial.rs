@@ -161,7 +161,7 @@ pub fn follow(page: &str) {
 }
 
 #[test]
-fn dev_and_help_show_three_requests_that_can_be_repeated() {
+fn dev_and_help_show_requests_that_can_be_repeated() {
     if !has(&["bash", "curl"]) {
         return;
     }
@@ -169,12 +169,18 @@ fn dev_and_help_show_three_requests_that_can_be_repeated() {
     let dev = Dev::start(&directory.path().join("quorumd-dev"), &["--voters", "1"]);
     until("dev has printed its commands", || dev.process.said().contains(" status\n"));
     let help = String::from_utf8(output_of(&["--help"]).stdout).expect("text");
-    let responses = [r#"{"name":"reports",…"#, r#"{"name":"order-1",…"#, r#"{"revision":1,…"#];
+    let responses = [
+        r#"{"name":"reports",…"#,
+        r#"{"released":true,…"#,
+        r#"{"name":"order-1",…"#,
+        r#"{"revision":1,…"#,
+    ];
 
     let mut shell = Shell::start(directory.path());
     for text in [dev.process.said(), help] {
-        let requests: Vec<_> = text.lines().filter(|line| line.contains("curl ")).collect();
-        assert_eq!(requests.len(), responses.len(), "{text}");
+        let is_command = |line: &&str| line.contains("curl ") || line.contains("id=$(");
+        let requests: Vec<_> = text.lines().filter(is_command).collect();
+        assert_eq!(requests.len(), 1 + responses.len(), "{text}");
         let output = responses.map(str::to_owned).into();
         shell.perform(&Step { command: requests.join("\n"), output });
     }

@@ -61,8 +61,8 @@ pub(crate) enum RebootCommand {
     /// Serve the FleetLock protocol on 127.0.0.1, for this host's update agent
     #[command(after_help = "Examples:\n  quorumctl reboot fleetlock -- systemctl is-active nginx")]
     Fleetlock(FleetLock),
-    /// Restart the daemon when it is this host's turn, as the package does after an upgrade
-    #[command(hide = true)]
+    /// Restart only the daemon, when the cluster can spare this host, as after an upgrade
+    #[command(after_help = "Examples:\n  quorumctl reboot upgrade -- systemctl restart quorumd")]
     Upgrade(Upgrade),
 }
 
