@@ -82,7 +82,7 @@ pub(super) async fn respond(
 ) -> Result<Reply, ApiError> {
     let query = call.query.clone();
     call.set_param("pid", None);
-    let params = Params::parse(Some(&query), LEAD_PARAMETERS)?;
+    let params = Params::parse_at("/v1/lead/", Some(&query), LEAD_PARAMETERS)?;
     let local = &local_name(caller, name, &params)?;
     if call.method == Method::DELETE {
         // A request that is refused must not end the candidacy.

@@ -56,8 +56,9 @@ pub fn require_stream(headers: &HeaderMap, query: &str) -> Result<(), ApiError> 
         return Ok(());
     }
     Err(ApiError::invalid(
-        "the query parameter \"pid\" needs \"for\", or a stream: send \"Accept: \
-         application/x-ndjson\", and leave out \"detach\"",
+        "the query parameter \"pid\" needs a stream here: send \"Accept: \
+         application/x-ndjson\", and leave out \"detach\". Timed locks and POST /v1/lead/NAME \
+         accept a process's number without a stream",
     ))
 }
 

@@ -112,6 +112,7 @@ fn requests_for_consul_and_etcd_are_told_the_equivalent() {
         ("POST /v3beta/watch", 404, "etcd port"),
         ("GET /v2/keys/a", 404, "/v1/kv/KEY"),
         ("GET /health", 404, "/readyz"),
+        ("GET /v1/guessed", 404, "docs/openapi.yaml"),
     ] {
         let answer = ask(cluster.socket(0), request, &[], b"").expect(status).text();
         assert!(answer.contains(equivalent), "{request}: {answer}");

@@ -6,6 +6,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use crate::api::routes::route::{Access, ROUTES};
+use crate::sidecar::http::foreign;
 
 /// Returns the description as JSON.
 fn description() -> Value {
@@ -63,4 +64,22 @@ fn every_reference_leads_to_a_component() {
     }
     let description = description();
     check(&description, &description);
+}
+
+#[test]
+fn each_parameter_of_sibling_routes_names_its_request() {
+    let description = description();
+    let siblings = ["/v1/lead/", "/v1/elections", "/v1/locks", "/v1/kv", "/v1/watch"];
+    let paths = members(&description["paths"]);
+    for (path, item) in paths.filter(|(path, _)| siblings.iter().any(|it| path.starts_with(it))) {
+        for parameter in members(item).flat_map(|(_, it)| items(&it["parameters"])) {
+            let shared = parameter["$ref"].as_str().and_then(|it| description.pointer(&it[1..]));
+            let parameter = shared.unwrap_or(parameter);
+            let name = parameter["name"].as_str().expect("a parameter has a name");
+            if parameter["in"] == "query" && name != "timeout" {
+                let advice = foreign::for_parameter(path, name).unwrap_or_default();
+                assert!(advice.contains("belongs to"), "{name} of {path} is not in SIBLINGS");
+            }
+        }
+    }
 }

@@ -35,6 +35,49 @@ const PATHS: &[(&[&str], &str)] = &[
     (&["/livez"], "GET /healthz"),
 ];
 
+/// A request, and the parameters that belong to it.
+type Owner = (&'static str, &'static str);
+
+/// Beginnings of paths that are easily confused, each with the requests of these paths.
+const SIBLINGS: &[(&[&str], &[Owner])] = &[
+    (
+        &["/v1/lead/", "/v1/elections"],
+        &[
+            ("POST /v1/lead/NAME?for=5s&id=RANDOM", "for id pid ttl value wait"),
+            ("GET /v1/elections/NAME", "consistency joined min_revision wait_after watch"),
+            ("GET /v1/elections/NAME?wait_after=REVISION", "epoch"),
+            ("GET /v1/elections", "limit start_after"),
+            ("POST /v1/elections/NAME", "detach"),
+            ("PUT or DELETE /v1/elections/NAME, while /v1/lead knows a leader by its id", "token"),
+        ],
+    ),
+    (
+        &["/v1/locks"],
+        &[
+            ("POST /v1/locks/NAME?for=5s", "for pid token wait"),
+            ("POST /v1/locks/NAME without for", "detach"),
+            ("DELETE /v1/locks/NAME", "token"),
+            ("GET /v1/locks/NAME", "consistency joined min_revision"),
+            ("GET /v1/locks", "limit start_after"),
+        ],
+    ),
+    (
+        &["/v1/kv", "/v1/watch"],
+        &[
+            ("GET /v1/kv/KEY", "consistency min_revision revision wait_after"),
+            ("PUT /v1/kv/KEY", "lease"),
+            ("PUT or DELETE /v1/kv/KEY", "election lock token"),
+            ("GET or DELETE /v1/kv?prefix=PREFIX", "prefix"),
+            ("GET /v1/kv?prefix=PREFIX", "keys_only wait_after"),
+            ("GET /v1/kv?prefix=PREFIX without wait_after", "count_only limit start_after"),
+            ("GET /v1/kv?prefix=PREFIX&wait_after=REVISION", "epoch"),
+            ("DELETE /v1/kv?prefix=PREFIX", "all"),
+            (WATCH, "epoch from initial prev require_leader"),
+            ("GET /v1/watch?key=KEY", "key"),
+        ],
+    ),
+];
+
 /// Returns advice for a path that does not exist here.
 pub(crate) fn for_path(path: &str) -> Option<String> {
     let path = path.replacen("/v3beta/", "/v3/", 1).replacen("/v3alpha/", "/v3/", 1);
@@ -48,15 +91,25 @@ pub(crate) fn for_path(path: &str) -> Option<String> {
     })
 }
 
-/// Returns advice for a query parameter that does not exist here.
-pub(super) fn for_parameter(path: &str, name: &str) -> Option<&'static str> {
-    let is_election = path.starts_with("/v1/elections/") || path.starts_with("/v1/lead/");
+/// Returns advice for a query parameter that the request does not accept.
+pub(crate) fn for_parameter(path: &str, name: &str) -> Option<String> {
+    let owners: Vec<&str> = SIBLINGS
+        .iter()
+        .filter(|(starts, _)| starts.iter().any(|it| path.starts_with(it)))
+        .flat_map(|(_, requests)| requests.iter())
+        .filter(|(_, names)| names.split(' ').any(|it| it == name))
+        .map(|(request, _)| *request)
+        .collect();
+    if owners.is_empty() {
+        return for_foreign_parameter(path, name).map(str::to_owned);
+    }
+    Some(format!("{name} belongs to {}", owners.join(", or to ")))
+}
+
+fn for_foreign_parameter(path: &str, name: &str) -> Option<&'static str> {
     Some(match name {
         "ttl" if path.starts_with("/v1/locks/") => {
             "use POST /v1/locks/NAME?for=5s for a lock that ends after that time"
-        }
-        "ttl" | "for" if is_election => {
-            "use POST /v1/lead/NAME?for=5s&id=RANDOM to lead for that time"
         }
         "recurse" | "recursive" => "use /v1/kv?prefix=PREFIX",
         "keys" | "separator" => "use GET /v1/kv?prefix=PREFIX&keys_only=true",

@@ -43,7 +43,7 @@ impl<'a> Params<'a> {
                 let detail =
                     format!("unknown query parameter {name:?}; this request accepts: {known}");
                 let advice = foreign::for_parameter(path, name);
-                return Err(ApiError::invalid(detail).with_advice(advice));
+                return Err(ApiError::invalid(detail).with_advice(advice.as_deref()));
             }
             if pairs.iter().any(|(known, _)| *known == name) {
                 return Err(ApiError::invalid(format!("query parameter {name:?} occurs twice")));

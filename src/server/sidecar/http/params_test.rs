@@ -151,3 +151,19 @@ fn media_types_are_asked_for_by_name() {
         assert!(!prefers(&headers(&[("accept", &accept)]), "application/json", "text/plain"));
     }
 }
+
+#[test]
+fn a_parameter_of_a_sibling_gets_the_right_request() {
+    for (path, name, request) in [
+        ("/v1/elections/a", "for", "POST /v1/lead/NAME?for=5s&id=RANDOM"),
+        ("/v1/elections/a", "id", "POST /v1/lead/NAME?for=5s&id=RANDOM"),
+        ("/v1/lead/a", "wait_after", "GET /v1/elections/NAME"),
+        ("/v1/locks/a", "for", "POST /v1/locks/NAME?for=5s"),
+        ("/v1/locks/a", "ttl", "POST /v1/locks/NAME?for=5s"),
+        ("/v1/kv/a", "prefix", "/v1/kv?prefix=PREFIX"),
+        ("/v1/kv", "from", "GET /v1/watch?prefix=PREFIX"),
+    ] {
+        let detail = Params::parse_at(path, Some(name), &[]).unwrap_err().into_problem().detail;
+        assert!(detail.contains(request), "{path}?{name}: {detail}");
+    }
+}

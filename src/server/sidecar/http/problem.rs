@@ -124,7 +124,7 @@ impl ApiError {
 
     /// 404: the path does not exist.
     pub fn no_such_route() -> Self {
-        let detail = "this path does not exist; docs/reference/api.md lists all paths";
+        let detail = "this path does not exist; docs/openapi.yaml lists all paths";
         Self::new(Code::NoSuchRoute, detail)
     }
 
