@@ -200,3 +200,15 @@ fn the_sample_file_is_valid_with_and_without_its_comments() {
         assert!(sample.contains(&format!("{key}:")), "{key} is not explained");
     }
 }
+
+#[test]
+fn the_nearest_key_is_named_before_anything_is_missing() {
+    for (text, meant) in [
+        ("files: {a: {key: k, pth: /a}}", "path"),
+        ("publish: {b: {prefix: x/, directry: /a}}", "directory"),
+    ] {
+        let error = parse(text).unwrap_err();
+        let first = error.lines().next().unwrap();
+        assert!(first.contains(&format!("did you mean `{meant}`?")), "{error}");
+    }
+}

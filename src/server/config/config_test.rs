@@ -103,17 +103,35 @@ shutdown_grace: 0s
 }
 
 #[test]
-fn all_mistakes_are_reported_at_once_in_the_order_of_the_file() {
+fn all_errors_are_reported_at_once_with_misspelled_keys_first() {
     check(
         "raft:\n  heartbeat_interval: 10\n  electoin_timeout: 1s\nlog: {level: loud}\n",
         &[
+            "f:8:3: unknown key `electoin_timeout` (did you mean `election_timeout`?); known in \
+             `raft`: election_timeout, heartbeat_interval, retained_bytes, retained_entries, \
+             snapshot_rate, witness",
             "f:7:23: `raft.heartbeat_interval` must be a duration such as \"250ms\", \"10s\", \
              \"1m\" or \"2h\"; found 10",
-            "f:8:3: unknown key `electoin_timeout`; known in `raft`: election_timeout, \
-             heartbeat_interval, retained_bytes, retained_entries, snapshot_rate, witness",
             "f:9:14: `log.level` must be one of error, warn, info, debug, trace; found \"loud\"",
         ],
     );
+}
+
+#[test]
+fn the_nearest_key_is_named_before_anything_is_missing() {
+    for (text, meant) in [
+        ("name: a\nCluster: a", "cluster"),
+        ("members: {a: {role: voter, adress: b}}", "address"),
+        ("metrics: {elections: [a], listn: b}", "listen"),
+        ("access: {a: {read: a, usr: b}}", "user"),
+        ("agents: {rules: {a: {kyes: [x]}}}", "keys"),
+    ] {
+        let said = read(text).expect_err(text).to_string();
+        let first = said.lines().next().unwrap_or_default();
+        assert!(first.contains(&format!("did you mean `{meant}`?")), "{said}");
+    }
+    let said = read("colour: red").expect_err("an unknown key").to_string();
+    assert!(!said.contains("did you mean"), "{said}");
 }
 
 #[test]

@@ -350,6 +350,7 @@ mod tests {
             ("follows: nginx", "must be a section"),
             ("follows: {election: address/web}", "write `election: service/web`"),
             ("ttl: 2s", "between"),
+            ("unts: [a]", "did you mean `units`?"),
             ("segment: a b", "a name with"),
             ("preempt: true", "needs a `priority`"),
             ("priority: -1", "between 0 and 65535"),

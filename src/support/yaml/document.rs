@@ -43,7 +43,8 @@ pub fn parse<T>(
     read: impl FnOnce(&Node, &Path, &mut Report) -> Option<T>,
 ) -> Result<(T, Vec<Finding>), ConfigError> {
     let findings = |mut found: Vec<(LineColumn, String)>| -> Vec<Finding> {
-        found.sort_by_key(|(place, _)| *place);
+        // A misspelled key comes first, because it causes errors such as "is missing".
+        found.sort_by_key(|(place, message)| (!message.contains(typos::SUGGESTION), *place));
         let finding =
             |((line, column), message)| Finding { file: file.to_owned(), line, column, message };
         found.into_iter().take(ERRORS_MAX).map(finding).collect()

@@ -29,7 +29,8 @@ impl fmt::Display for Finding {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConfigError {
-    /// The content is invalid. Contains every error that was found, in the order of the file.
+    /// The content is invalid. Contains every error that was found: the misspelled keys, and then
+    /// the others in the order of the file.
     #[error("{}", lines(.0))]
     Invalid(Vec<Finding>),
     /// The file could not be read.

@@ -215,9 +215,13 @@ impl<'a> Section<'a> {
                 };
                 let mut known = self.known.clone();
                 known.sort_unstable();
+                let suggestion = typos::suggestion(&name, &known).unwrap_or_default();
                 report.errors.push((
                     key.at,
-                    format!("unknown key `{name}`; known {place}: {}", known.join(", ")),
+                    format!(
+                        "unknown key `{name}`{suggestion}; known {place}: {}",
+                        known.join(", ")
+                    ),
                 ));
                 continue;
             };

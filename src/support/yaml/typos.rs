@@ -6,6 +6,9 @@
 use super::source::LineColumn;
 use crate::os::is_invisible;
 
+/// The words that introduce the key which was probably meant.
+pub(super) const SUGGESTION: &str = "did you mean";
+
 /// The byte of a line at which a slip is, and its description.
 type Slip = Option<(usize, String)>;
 
@@ -83,4 +86,11 @@ fn missing_space(line: &str) -> Slip {
 /// Returns the message for a key that is not set apart from its value.
 pub(super) fn needs_space(key: &str) -> String {
     format!("`{key:.60}` needs a colon and a space before its value")
+}
+
+/// Names the known key that is most like `key`, if at most a third of the letters differ.
+pub(super) fn suggestion(key: &str, known: &[&str]) -> Option<String> {
+    let key = key.to_lowercase();
+    let (edits, nearest) = known.iter().map(|it| (strsim::osa_distance(&key, it), *it)).min()?;
+    (edits * 3 <= nearest.len()).then(|| format!(" ({SUGGESTION} `{nearest}`?)"))
 }
