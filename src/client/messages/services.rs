@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use quorumd_base::age_ms;
+use quorumd_base::{AgentName, age_ms};
 use serde::{Deserialize, Serialize};
 
 use super::{EndReason, PastHolder, Remark, Unreachable};
@@ -277,6 +277,14 @@ impl ServiceView {
         let leader =
             self.candidates.iter().find(|candidate| self.hosts.contains(&candidate.host))?;
         (Remark::read(&leader.detail) == Remark::Application).then_some(leader)
+    }
+
+    /// Returns true if a move, a drain or a reboot may count on `host`. Pods come and go, so none
+    /// of them takes work from a member for the sake of an agent.
+    #[doc(hidden)]
+    pub fn may_rely_on(&self, host: &str) -> bool {
+        let is_agent = |host: &str| AgentName::parse(host).is_some();
+        !is_agent(host) || self.hosts.iter().all(|holder| is_agent(holder))
     }
 
     /// Returns true if its state is `paused` because of `quorumctl unmanage`, so that it may run.

@@ -70,7 +70,7 @@ fn a_caller_behind_an_agent_sees_the_rights_of_its_own_rule_only() {
 }
 
 #[test]
-fn services_name_an_agent_that_leads_but_no_drain_relies_on_one() {
+fn services_name_all_leaders_and_standbys_but_no_drain_relies_on_an_agent() {
     let agents = one_voter(&[("shop", ALL)]);
     let member = &agents.cluster.nodes[0];
     let [first, mut second] = ["shop"; 2].map(|rule| agents.connect(0, rule));
@@ -82,6 +82,7 @@ fn services_name_an_agent_that_leads_but_no_drain_relies_on_one() {
     first.ask("POST /v1/lead/member?for=1h", STEP, "").expect(409);
     first.ask("POST /v1/lead/mixed?for=1h", STEP, "").expect(200);
     step("mixed").expect(409);
+    second.ask("POST /v1/lead/mixed?for=1h", STEP, "").expect(409);
 
     let list = member.get("/v1/services").json();
     let rows = list["services"].as_array().unwrap().iter().map(|it| {
@@ -90,11 +91,19 @@ fn services_name_an_agent_that_leads_but_no_drain_relies_on_one() {
     });
     let expected = json!([
         ["agents", ["pod@shop"], ["two@shop"]],
-        ["member", ["n1"], []],
-        ["mixed", ["pod@shop"], ["n1"]],
+        ["member", ["n1"], ["pod@shop"]],
+        ["mixed", ["pod@shop"], ["n1", "two@shop"]],
     ]);
     assert_eq!(Value::from_iter(rows), expected);
+    for view in ["services", "services member"] {
+        let shown = expect_ctl(&member.socket, 0, view);
+        let is_listed = |line: &str| {
+            line.contains("pod@shop") && (line.starts_with("member") || line.contains("standby"))
+        };
+        assert!(shown.lines().any(is_listed), "{shown}");
+    }
     assert!(expect_ctl(&member.socket, 4, "drain n1").contains("election/member"));
+    assert!(expect_ctl(&member.socket, 4, "move member").contains("no standby on a member"));
 }
 
 #[test]

@@ -148,8 +148,8 @@ impl Departure {
         view: &ServiceView,
         node: &str,
     ) -> Result<Step, Failure> {
-        let others: Vec<&CandidateView> =
-            view.candidates.iter().filter(|it| it.host != node).collect();
+        let reliable = view.candidates.iter().filter(|it| view.may_rely_on(&it.host));
+        let others: Vec<&CandidateView> = reliable.filter(|it| it.host != node).collect();
         let follows = others.iter().any(|it| it.state == CandidateState::Following);
         if others.is_empty() || follows {
             return Ok(Step::Done);
@@ -162,8 +162,8 @@ impl Departure {
         // Of two hosts with slots, the earlier one may move its services to the later one.
         let Reboots { rebooting, .. } = key(client).read().await?;
         let earlier: Vec<_> = rebooting.iter().take_while(|it| it.node != node).collect();
-        let targets =
-            view.standbys.iter().filter(|host| earlier.iter().all(|it| it.node != **host));
+        let standbys = view.standbys.iter().filter(|host| view.may_rely_on(host));
+        let targets = standbys.filter(|host| earlier.iter().all(|it| it.node != **host));
 
         let mut pauses = self.failed.get(&view.id()).map_or(PAUSES, |it| it.pauses.clone());
         let pause = pauses.pause();

@@ -156,7 +156,7 @@ impl Drain {
 
 /// Returns true if `host` runs a service or is its standby, and all its other hosts are drained.
 fn is_stranded(view: &ServiceView, host: &str, drained: &Drained) -> bool {
-    let able = || view.hosts.iter().chain(&view.standbys);
+    let able = || view.hosts.iter().chain(&view.standbys).filter(|it| view.may_rely_on(it));
     view.kind.fails_over()
         && view.state != ServiceState::Paused
         && able().any(|it| it == host)

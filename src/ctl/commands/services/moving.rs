@@ -8,7 +8,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use quorumd_base::AgentName;
 use quorumd_client::messages::Move as MoveValue;
 use quorumd_client::{
     Bind, CandidateState, Client, Code, DurationText, GrantLeaseRequest, HexId, PutCondition,
@@ -157,9 +156,10 @@ fn target(view: &ServiceView, wanted: Option<&str>) -> Result<Option<String>, St
     if view.hosts.len() > 1 {
         return Err("it runs on several hosts at once: drain one of them instead".to_owned());
     }
-    let in_state = |state| view.candidates.iter().find(|it| it.state == state);
+    let candidates = || view.candidates.iter().filter(|it| view.may_rely_on(&it.host));
+    let in_state = |state| candidates().find(|it| it.state == state);
     let found = match wanted {
-        Some(host) => view.candidates.iter().find(|it| it.host == host),
+        Some(host) => candidates().find(|it| it.host == host),
         None => in_state(Standby).or(in_state(Following)),
     };
     match (found, wanted) {
@@ -179,12 +179,11 @@ fn target(view: &ServiceView, wanted: Option<&str>) -> Result<Option<String>, St
 /// A queue can have waiters that are no standbys for a move.
 async fn why_no_standby(client: &Client, view: &ServiceView) -> String {
     let waiting = waiting_hosts(client, view).await;
-    let is_agent = |host: &str| AgentName::parse(host).is_some();
     match view.hosts.first() {
         Some(host) if waiting.contains(host) => {
             format!("it has no standby on another host; {}", same_host(host))
         }
-        Some(host) if !is_agent(host) && waiting.iter().any(|it| is_agent(it)) => format!(
+        Some(host) if waiting.iter().any(|it| !view.may_rely_on(it)) => format!(
             "it has no standby on a member, and a move cannot go from a member to an agent. To \
              hand over, stop the program that leads on {host}"
         ),

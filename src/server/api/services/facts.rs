@@ -172,11 +172,11 @@ impl Entry {
             .retain(|past| past.cause.as_deref().map(Remark::read) != Some(Remark::NotStarted));
         let Some(queue) = machine.listed_queue(&name) else { return entry };
 
-        // Agents run no service files, and are no standbys on which a member's drain may rely.
+        // Agents run no service files.
         let agent = |it: &QueueEntry| rule_records::agent_of(machine, it);
-        let shows_agents = rule_records::KINDS.contains(&entry.id.kind)
-            && machine.holders(&name).iter().all(|first| agent(first).is_some());
-        entry.is_led_by_agent = shows_agents;
+        let shows_agents = rule_records::KINDS.contains(&entry.id.kind);
+        entry.is_led_by_agent =
+            shows_agents && machine.holders(&name).iter().all(|first| agent(first).is_some());
         let host = |it: &QueueEntry| {
             let member = node_name(status, machine.lease(it.lease)?.node);
             let host = member.or_else(|| agent(it).filter(|_| shows_agents))?;
