@@ -24,7 +24,7 @@ pub(super) fn check(
     match format {
         Format::Document(syntax) => as_document(syntax),
         Format::Env => match dotenv::settings(whole_lines(&format::with_lf(text))) {
-            Err(error) if !error.ends_with(dotenv::UNCLOSED) => misnamed(error),
+            Err(error) if error.fault != dotenv::Fault::Unclosed => misnamed(error.to_string()),
             _ => Ok(()),
         },
         Format::Properties => {

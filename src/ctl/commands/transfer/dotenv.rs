@@ -3,13 +3,17 @@
 //! The format has no specification, so this follows Docker Compose and the dotenv libraries.
 //! Where those disagree, a setting says how. Messages show no values, which can be secrets.
 
+use std::fmt;
+
 use super::format::Setting;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
-pub(super) const UNCLOSED: &str = "the closing quote is missing";
 const BACKTICKS: &str = "the value begins with a backtick, which only some programs read as a \
     quote: use single or double quotes";
+const ODD_NAME: &str = "expected NAME=value, with only letters, digits and _ . - / in the name";
+const AFTER_QUOTE: &str = "text follows the quoted value: a quote is missing, or needs a \
+    backslash before it";
 const REFERENCE: &str = "the value seems to refer to a variable, which is not expanded: write the \
     variable's value, or use single quotes to keep the $";
 
@@ -25,8 +29,30 @@ const SPACE: &str = "is stored with an unusual space at its start or end, which 
 /// The text to store, and how other programs read it differently.
 type Value = (String, Option<&'static str>);
 
+#[derive(Debug)]
+pub(super) struct SyntaxError {
+    line: usize,
+    pub(super) fault: Fault,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// The text ends within quotes, so more text may repair it.
+    Unclosed,
+    Invalid(&'static str),
+}
+
+impl fmt::Display for SyntaxError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.fault {
+            Fault::Unclosed => write!(f, "line {}: the closing quote is missing", self.line),
+            Fault::Invalid(reason) => write!(f, "line {}: {reason}", self.line),
+        }
+    }
+}
+
 /// Returns the variables of `text`, whose lines end with LF.
-pub(super) fn settings(text: &str) -> Result<Vec<Setting>, String> {
+pub(super) fn settings(text: &str) -> Result<Vec<Setting>, SyntaxError> {
     let mut settings = Vec::new();
     let mut lines = (1..).zip(text.lines());
     while let Some((line, first)) = lines.next() {
@@ -34,7 +60,7 @@ pub(super) fn settings(text: &str) -> Result<Vec<Setting>, String> {
             continue;
         }
         let (name, (value, ambiguity)) = assignment(first, lines.by_ref().map(|(_, text)| text))
-            .map_err(|error| format!("line {line}: {error}"))?;
+            .map_err(|fault| SyntaxError { line, fault })?;
         settings.push(Setting { line, name: name.to_owned(), value, ambiguity });
     }
     Ok(settings)
@@ -47,18 +73,18 @@ fn is_blank_or_comment(text: &str) -> bool {
 fn assignment<'a>(
     line: &'a str,
     next_lines: impl Iterator<Item = &'a str>,
-) -> Result<(&'a str, Value), &'static str> {
-    let (before, after) = line.split_once('=').ok_or("expected NAME=value")?;
+) -> Result<(&'a str, Value), Fault> {
+    let (before, after) = line.split_once('=').ok_or(Fault::Invalid("expected NAME=value"))?;
     let is_in_name = |letter: char| letter.is_alphanumeric() || "_.-/".contains(letter);
     let name = match Vec::from_iter(before.split_whitespace().take(3))[..] {
         [name] | ["export", name] if name.chars().all(is_in_name) => name,
-        _ => return Err("expected NAME=value, with only letters, digits and _ . - / in the name"),
+        _ => return Err(Fault::Invalid(ODD_NAME)),
     };
 
     let mut letters = after.trim_start_matches(BLANKS).chars();
     let value = match letters.next() {
         Some(quote @ ('"' | '\'')) => quoted(quote, letters.as_str(), next_lines)?,
-        _ => unquoted(after)?,
+        _ => unquoted(after).map_err(Fault::Invalid)?,
     };
     Ok((name, value))
 }
@@ -96,7 +122,7 @@ fn quoted<'a>(
     quote: char,
     first: &'a str,
     next_lines: impl Iterator<Item = &'a str>,
-) -> Result<Value, &'static str> {
+) -> Result<Value, Fault> {
     let mut value = String::new();
     let mut ambiguity = None;
     'lines: for line in std::iter::once(first).chain(next_lines) {
@@ -106,11 +132,8 @@ fn quoted<'a>(
             ambiguity = ambiguity.or(quoted_ambiguity(quote, letter, rest));
             match letter {
                 _ if letter == quote && is_blank_or_comment(rest) => return Ok((value, ambiguity)),
-                _ if letter == quote => {
-                    return Err("text follows the quoted value: a quote is missing, or needs a \
-                                backslash before it");
-                }
-                '$' if quote == '"' && is_reference(rest) => return Err(REFERENCE),
+                _ if letter == quote => return Err(Fault::Invalid(AFTER_QUOTE)),
+                '$' if quote == '"' && is_reference(rest) => return Err(Fault::Invalid(REFERENCE)),
                 '\\' if quote == '"' => match letters.next() {
                     None => continue 'lines,
                     Some('n') => value.push('\n'),
@@ -125,7 +148,7 @@ fn quoted<'a>(
         }
         value.push('\n');
     }
-    Err(UNCLOSED)
+    Err(Fault::Unclosed)
 }
 
 /// Returns true if `text` begins with a single quote that cannot end the value, unlike in `'C:\'`.

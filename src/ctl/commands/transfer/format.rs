@@ -67,7 +67,7 @@ pub(super) fn read(
             let text = with_lf(&decode_text(bytes).map_err(|error| error.to_string())?);
             match dotenv::settings(&text) {
                 Ok(settings) => collect(vec![settings], number, prefix),
-                Err(error) => misnamed(error),
+                Err(error) => misnamed(error.to_string()),
             }
         }
         Format::Properties => {
