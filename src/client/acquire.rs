@@ -20,7 +20,7 @@ use super::fence::Fence;
 use super::hold::{Hold, StopCause};
 use super::messages::{
     AcquireRequest, Bind, CampaignRequest, Code, DurationText, GrantLeaseRequest, HexId, Mode,
-    Place, PlaceMessage, Remark,
+    Place, PlaceMessage,
 };
 use super::own_lease::{LEAVE_WITHIN, Lease, OwnLease};
 
@@ -486,7 +486,7 @@ impl Acquiring {
                 | PlaceMessage::Leader { token, .. }
                 | PlaceMessage::AtRisk { token, .. } => entry.token = Some(token),
                 PlaceMessage::Error(problem) => self.recover(Error::Problem(problem.into()))?,
-                PlaceMessage::Lost { reason } if Remark::read(&reason) == Remark::Released => {
+                PlaceMessage::Lost { reason } if reason == PlaceMessage::RELEASED => {
                     let detail = format!("the queue entry was lost: {reason}");
                     return Err(Error::Broken { detail });
                 }

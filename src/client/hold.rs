@@ -18,7 +18,7 @@ use super::connection::Lines;
 use super::error::Error;
 use super::fence::Fence;
 use super::messages::{
-    Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, Remark, RevokeAnswer, TxnRequest,
+    Code, HexId, KeyName, PlaceMessage, ReleaseAnswer, RevokeAnswer, TxnRequest,
 };
 use super::own_lease::{LEAVE_WITHIN, Lease, LeaseKind, OwnLease};
 
@@ -236,7 +236,7 @@ impl Hold {
         let (client, nothing) = (self.client.with_fence(self.fence()), TxnRequest::default());
         let checked = timeout(LEAVE_WITHIN, client.txn(&nothing, &WriteOptions::default())).await;
         let is_refused = checked.ok()?.err()?.code() == Some(Code::LockNotHeld);
-        is_refused.then(|| Loss::Reported { reason: "the place was released".to_owned() })
+        is_refused.then(|| Loss::Reported { reason: PlaceMessage::RELEASED.to_owned() })
     }
 
     /// Releases the lock after its work. Returns a loss that comes to light meanwhile. After any
@@ -249,7 +249,7 @@ impl Hold {
                 Some(Loss::lease_ended())
             }
             // Any other loss may be the effect of this release.
-            (_, Condition::Lost(loss)) if Remark::read(loss.reason()) == Remark::Released => {
+            (_, Condition::Lost(loss)) if loss.reason() == PlaceMessage::RELEASED => {
                 Some(loss.clone())
             }
             _ => None,
@@ -380,9 +380,7 @@ impl Follower {
         if self.lease.kind == LeaseKind::OutlivesProcess {
             return;
         }
-        if Remark::read(loss.reason()) != Remark::Released
-            && ![HOLDS_AGAIN, WAITS_AGAIN].contains(&loss.reason())
-        {
+        if ![PlaceMessage::RELEASED, HOLDS_AGAIN, WAITS_AGAIN].contains(&loss.reason()) {
             // The program has counted on this time, and needs some to stop even if it was paused.
             let valid_until = self.state.borrow().valid_until;
             valid_until.max(BootInstant::now() + self.lease.ttl / 10).reached().await;

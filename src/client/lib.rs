@@ -97,6 +97,7 @@ pub use crate::messages::{
     CandidateState, CandidateView, ReportAnswer, ServiceFailure, ServiceId, ServiceKind,
     ServiceProblem, ServiceProblemCode, ServiceReport, ServiceState, ServiceView, ServicesAnswer,
 };
+pub use crate::messages::{CauseCode, Situation};
 pub use crate::messages::{
     CertificateView, ClusterAnswer, ClusterMemberView, HealthNote, LinkView,
 };

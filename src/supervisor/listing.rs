@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorumd_client::messages::{FileReport, Remark, ServiceReport};
+use quorumd_client::messages::{FileReport, ServiceReport, Situation};
 use quorumd_client::{CandidateState, Client, DurationText, Error, ServiceFailure, ServiceId};
 use quorumd_support::os::millis_since_1970;
 use tokio::sync::{oneshot, watch};
@@ -55,13 +55,24 @@ pub struct Publisher {
 
 impl Listing {
     pub fn set(&self, state: CandidateState, detail: &str) {
+        self.enter(state, |report| {
+            report.situation = None;
+            report.detail = clipped(detail);
+        });
+    }
+
+    pub(crate) fn set_situation(&self, state: CandidateState, situation: Situation, why: &str) {
+        self.enter(state, |report| report.describe(situation, &clipped(why)));
+    }
+
+    fn enter(&self, state: CandidateState, describe: impl FnOnce(&mut ServiceReport)) {
         let since_ms = millis_since_1970(SystemTime::now());
         self.update(|report| {
             if report.state != state {
                 report.state = state;
                 report.since_ms = since_ms;
             }
-            report.detail = clipped(detail);
+            describe(report);
         });
     }
 
@@ -116,7 +127,7 @@ impl Listing {
         let mut report = self.0.report.borrow().clone()?;
         if let Some(impairment) = self.0.impairment.borrow().clone()
             && matches!(report.state, CandidateState::Running | CandidateState::Starting)
-            && !matches!(Remark::read(&report.detail), Remark::NotWorking(_))
+            && report.situation != Some(Situation::NotWorking)
         {
             report.state = CandidateState::Starting;
             report.since_ms = impairment.at_ms;

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The time in which somebody held a lock or led an election. It has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(remote = "Self")]
 pub struct PastHolder {
     /// The fencing token of the holder.
     pub token: u64,
@@ -27,6 +28,9 @@ pub struct PastHolder {
     /// Why the holder has released it or has failed, if the holder has said so.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// What the `cause` means for programs. Missing if it is only for people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cause_code: Option<CauseCode>,
     /// Who ended it. Present only with the reason `revoked`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revoked_by: Option<Revoker>,
@@ -52,6 +56,22 @@ pub enum EndReason {
     /// An operator has taken it over, or another user or a user on another node has ended it.
     Revoked,
     /// A reason that this program does not know.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A cause of an end that programs can tell apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum CauseCode {
+    /// A supervisor has released the lock without starting anything.
+    NotStarted,
+    /// A supervisor has released the lock after a late renewal.
+    RenewedLate,
+    /// The time of a timed lock was over before its holder released it.
+    TimeUp,
+    /// A value that this program does not know.
     #[serde(other)]
     Unknown,
 }

@@ -30,7 +30,7 @@ mod problem;
 mod queue;
 #[doc(hidden)]
 mod reboots;
-mod remark;
+mod sentences;
 mod service_reports;
 mod services;
 mod takeover;
@@ -56,7 +56,7 @@ pub use barrier::{
     BarriersAnswer,
 };
 pub use ca::{CaAnswer, CaFinishRequest, CaMemberView, CaPhase};
-pub use history::{EndReason, PastHolder, Revoker};
+pub use history::{CauseCode, EndReason, PastHolder, Revoker};
 pub use key_log::{ChangedKey, DiffAnswer, Jump, JumpsAnswer, PrefixChange, PrefixLogAnswer, Rise};
 pub use key_log::{KeyChange, KeyChangeKind, LogAnswer};
 pub use kv::{
@@ -85,12 +85,10 @@ pub use queue::{
 };
 #[doc(hidden)]
 pub use reboots::{Reboot, Reboots};
-#[doc(hidden)]
-pub use remark::Remark;
 pub use service_reports::{FileReport, ReportAnswer, ServiceReport};
 pub use services::{
     CandidateState, CandidateView, ServiceFailure, ServiceId, ServiceKind, ServiceProblem,
-    ServiceProblemCode, ServiceState, ServiceView, ServicesAnswer,
+    ServiceProblemCode, ServiceState, ServiceView, ServicesAnswer, Situation,
 };
 pub use takeover::TakeoverAnswer;
 pub use text::{DurationText, DurationTextError, HexId, Incarnation, KeyName};

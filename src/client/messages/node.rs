@@ -48,6 +48,7 @@ pub enum NodeState {
 /// A problem, or a note, that an operator should know about.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(remote = "Self")]
 pub struct HealthNote {
     /// The kind of the problem, such as `no_leader`: `docs/troubleshooting.md` lists them. Notes
     /// also have the kinds `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`,
@@ -55,6 +56,15 @@ pub struct HealthNote {
     pub code: String,
     /// A description for people, often with the command that helps.
     pub detail: String,
+    /// With `peer_unreachable`: the name of that member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
+    /// With `handover_ordered` and `handover_wanted`: the service, as `KIND/NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+    /// If a limit is nearly reached: the id of the user who has most.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uid: Option<u32>,
 }
 
 impl HealthNote {
@@ -64,6 +74,11 @@ impl HealthNote {
     /// A note of such a node: another host waits for one of its services.
     #[doc(hidden)]
     pub const HANDOVER_WANTED: &str = "handover_wanted";
+
+    /// Returns a note that names no member, service or user.
+    pub fn new(code: &str, detail: String) -> Self {
+        Self { code: code.to_owned(), detail, member: None, service: None, uid: None }
+    }
 }
 
 /// The disk space and the memory that this node uses.

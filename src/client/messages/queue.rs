@@ -367,6 +367,7 @@ fn some<M: SerializeMap, T: Serialize>(
 /// An entry in the queue of a lock, an election or a barrier: one holder or waiter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(remote = "Self")]
 #[non_exhaustive]
 pub struct Place {
     /// The value that a candidate of an election publishes. Absent in other queues.
@@ -388,6 +389,12 @@ pub struct Place {
     /// A description for people.
     #[serde(default)]
     pub info: String,
+    /// The priority of a supervisor, which the queue itself ignores. Higher is better. Absent if 0.
+    #[serde(default, skip_serializing_if = "is_default_priority")]
+    pub priority: u16,
+    /// True if supervised work with a lower priority stops for this entry.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub preempts: bool,
     /// The mode in which a lock is held. Absent in other queues.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
@@ -412,6 +419,10 @@ pub struct Place {
     pub taken_over: bool,
 }
 
+fn is_default_priority(priority: &u16) -> bool {
+    *priority == 0
+}
+
 impl Place {
     /// Returns an entry of which nothing else is known.
     pub fn new(token: u64, lease: HexId) -> Self {
@@ -423,6 +434,8 @@ impl Place {
             pid: None,
             uid: None,
             info: String::new(),
+            priority: 0,
+            preempts: false,
             mode: None,
             since_ms: None,
             timed: None,

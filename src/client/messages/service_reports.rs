@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CandidateState, DurationText, Remark, ServiceFailure};
+use super::{CandidateState, DurationText, ServiceFailure, Situation};
 
 /// What a supervisor says about its service on this host.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
+#[serde(remote = "Self")]
 #[non_exhaustive]
 pub struct ServiceReport {
     /// What this host does.
@@ -19,6 +20,9 @@ pub struct ServiceReport {
     /// The reason for the state.
     #[serde(default)]
     pub detail: String,
+    /// The meaning of the `detail`, from which a receiver derives it.
+    #[serde(skip)]
+    pub situation: Option<Situation>,
     /// The last failure. If it is missing, that of the previous report is kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<ServiceFailure>,
@@ -55,6 +59,7 @@ impl ServiceReport {
             state,
             since_ms,
             detail: String::new(),
+            situation: None,
             failure: None,
             conflict: None,
             follows: None,
@@ -64,9 +69,15 @@ impl ServiceReport {
         }
     }
 
+    /// Sets the situation, and a `detail` that names it and ends with `explanation`.
+    pub fn describe(&mut self, situation: Situation, explanation: &str) {
+        self.situation = Some(situation);
+        self.detail = format!("{}{explanation}", situation.opening());
+    }
+
     /// Returns true if the daemon has written this for the candidates of `POST /v1/lead`.
     pub fn is_of_application(&self) -> bool {
-        self.state != CandidateState::Unfit && Remark::read(&self.detail) == Remark::Application
+        self.state != CandidateState::Unfit && self.situation == Some(Situation::Application)
     }
 }
 
@@ -122,13 +133,6 @@ impl FileReport {
     #[doc(hidden)]
     pub fn new(settings: BTreeMap<String, String>, since_ms: u64, has_work: bool) -> Self {
         Self { settings, since_ms, has_work, address: None, edit: None }
-    }
-
-    /// Returns the virtual IPs, separated by commas. A long list ends in a checksum.
-    #[doc(hidden)]
-    pub fn listed_ips(&self) -> Option<&str> {
-        let ips = self.settings.get("addresses")?.trim_matches(['[', ']']);
-        (!ips.is_empty()).then_some(ips)
     }
 
     /// Returns true if the service never resets this host.

@@ -5,7 +5,7 @@ use std::fmt;
 use quorumd_base::{AgentName, age_ms};
 use serde::{Deserialize, Serialize};
 
-use super::{EndReason, PastHolder, Remark, Unreachable};
+use super::{CauseCode, EndReason, PastHolder, Unreachable};
 
 /// Everything that should run in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +25,7 @@ pub struct ServicesAnswer {
 /// A service, a virtual IP, a job, a set of rendered files, or the nightly backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(remote = "Self")]
 pub struct ServiceView {
     /// How it is set up.
     pub kind: ServiceKind,
@@ -32,6 +33,9 @@ pub struct ServiceView {
     pub name: String,
     /// What it does now.
     pub state: ServiceState,
+    /// True if the state is `paused` because of `quorumctl unmanage`, so that it may run.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unmanaged: bool,
     /// The hosts on which it runs. For a job: the host of its last run.
     pub hosts: Vec<String>,
     /// Since when it has this state, in milliseconds since 1970. Null if unknown.
@@ -89,7 +93,7 @@ pub enum ServiceState {
     Stopping,
     /// It runs on no host.
     Down,
-    /// It runs on no host because it is paused, or it is unmanaged, as its `note` then says.
+    /// It runs on no host because it is paused, or it is `unmanaged`.
     Paused,
     /// The last run of a job has succeeded, or all files are up to date.
     Ok,
@@ -144,6 +148,7 @@ pub enum ServiceProblemCode {
 /// A host that is set up to run a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(remote = "Self")]
 pub struct CandidateView {
     /// The name of its node.
     pub host: String,
@@ -151,6 +156,9 @@ pub struct CandidateView {
     pub state: CandidateState,
     /// The reason for that, such as the exit status of a check. May be empty.
     pub detail: String,
+    /// What the `detail` means for programs. Missing if it is only for people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub situation: Option<Situation>,
     /// The last failure of the service on this host. Null if there was none.
     pub failure: Option<ServiceFailure>,
     /// Present if it holds the lock or leads the election, and the cluster cannot reach it.
@@ -184,6 +192,24 @@ pub enum CandidateState {
     /// It should be a standby, but is not in the queue: the host or its supervisor is down.
     Absent,
     /// It is unreachable, this node receives no changes, or this program does not know the value.
+    #[serde(other)]
+    Unknown,
+}
+
+/// What sets a host apart from others with the same state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum Situation {
+    /// Its candidates use `POST /v1/lead`, and have no supervisor.
+    Application,
+    /// Its stop has failed.
+    CannotStop,
+    /// Its start or stop is an outage.
+    NotWorking,
+    /// Its supervisor leaves the service alone.
+    Unmanaged,
+    /// A value that this program does not know.
     #[serde(other)]
     Unknown,
 }
@@ -276,7 +302,7 @@ impl ServiceView {
     pub fn leading_application(&self) -> Option<&CandidateView> {
         let leader =
             self.candidates.iter().find(|candidate| self.hosts.contains(&candidate.host))?;
-        (Remark::read(&leader.detail) == Remark::Application).then_some(leader)
+        (leader.situation == Some(Situation::Application)).then_some(leader)
     }
 
     /// Returns true if a move, a drain or a reboot may count on `host`. Pods come and go, so none
@@ -289,8 +315,7 @@ impl ServiceView {
 
     /// Returns true if its state is `paused` because of `quorumctl unmanage`, so that it may run.
     pub fn is_unmanaged(&self) -> bool {
-        self.state == ServiceState::Paused
-            && self.note.as_deref().map(Remark::read) == Some(Remark::Unmanaged)
+        self.unmanaged
     }
 
     /// Returns how often a failure has ended it on its host in the hour before `now_ms`, as far as
@@ -303,9 +328,7 @@ impl ServiceView {
     pub fn failovers(&self) -> impl Iterator<Item = &PastHolder> {
         self.history.iter().filter(|past| match past.end {
             _ if !self.kind.fails_over() => false,
-            EndReason::Released => {
-                past.cause.as_deref().map(Remark::read) == Some(Remark::RenewedLate)
-            }
+            EndReason::Released => past.cause_code == Some(CauseCode::RenewedLate),
             EndReason::Revoked => false,
             _ => true,
         })

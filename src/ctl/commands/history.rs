@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorumd_base::AgentName;
-use quorumd_client::messages::{LockView, Remark, Timed};
+use quorumd_client::messages::{CauseCode, LockView, Timed};
 use quorumd_client::{EndReason, PastHolder, Place};
 use quorumd_supervisor::candidate::queue::holder;
 use quorumd_support::os::time_text;
@@ -44,7 +44,7 @@ pub(crate) fn history_page(holders: &[Place], past: &[PastHolder]) -> String {
         let holder = holder(host_of(past), past.pid, Some(past.uid));
         let since = time(past.since_ms);
         let until = time(past.until_ms);
-        let unreleased = if Remark::has_run_out(past) { ", but was never released" } else { "" };
+        let unreleased = if has_run_out(past) { ", but was never released" } else { "" };
         vec![holder, since, until, reason(past) + unreleased, escaped(past.info.as_bytes())]
     }));
     table(&rows)
@@ -56,7 +56,7 @@ pub(crate) fn unreleased_note(lock: &LockView) -> Option<String> {
     let last = history.first()?;
     let process = (&last.node, Some(last.pid?));
 
-    let is_unreleased = |it: &&PastHolder| (&it.node, it.pid) == process && Remark::has_run_out(it);
+    let is_unreleased = |it: &&PastHolder| (&it.node, it.pid) == process && has_run_out(it);
     let turns = history.iter().take_while(is_unreleased).count();
     let entries = lock.holders.iter().chain(&lock.waiters);
     let left = entries.filter(|it| (&it.node, it.pid) == process).count();
@@ -110,6 +110,11 @@ pub(crate) fn reason(past: &PastHolder) -> String {
     };
     let cause = past.cause.as_ref().map(|cause| format!(": {}", escaped(cause.as_bytes())));
     format!("{reason}{}", cause.unwrap_or_default())
+}
+
+/// Returns true if this was a timed lock that its holder has not released.
+fn has_run_out(past: &PastHolder) -> bool {
+    past.end == EndReason::Expired && past.cause_code == Some(CauseCode::TimeUp)
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl fmt::Display for Usage {
             write!(f, " ({scope})")?;
         }
 
-        // `quorumctl doctor` reads the user from this sentence.
+        // The `quorumctl` of 0.8.0 reads the user from this sentence.
         let Some(Consumer { uid, process, used }) = self.largest else { return Ok(()) };
         write!(f, "; the largest consumer is user {uid} with {used}")?;
         process.map_or(Ok(()), |(pid, used)| write!(f, ", of which process {pid} has {used}"))

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use quorumd_client::messages::HealthNote;
 use quorumd_client::messages::health::HealthCode;
-use quorumd_client::messages::{HealthNote, Remark};
 use quorumd_client::{Client, Error, ServiceId, StatusAnswer};
 use tokio::time::sleep;
 
@@ -54,7 +54,7 @@ pub(crate) async fn must_yield(
             && reason_in(&status).is_some()
         {
             let mut notes = status.notes.iter().filter(applies);
-            if let Some(cause) = notes.find_map(|note| Remark::read(&note.detail).text_about(id)) {
+            if let Some(cause) = notes.find_map(|note| note.handover_cause(id)) {
                 return cause.to_owned();
             }
             sleep(CHECK_EVERY).await;

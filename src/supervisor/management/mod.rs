@@ -16,7 +16,8 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
-use quorumd_base::{LeaseId, Maintenance, ManageStep, UNMANAGED_DETAIL};
+use quorumd_base::{LeaseId, Maintenance, ManageStep};
+use quorumd_client::messages::Situation;
 use quorumd_client::{CandidateState, Client, HexId, Hold, ServiceId, Target};
 use tokio::sync::watch;
 use tokio::task::unconstrained;
@@ -240,7 +241,7 @@ impl<'a> Management<'a> {
         self.disarm()?;
 
         report(self.reporter, &format!("unmanaged, until `quorumctl manage {}`", self.id));
-        runner.listing.set(CandidateState::Standby, UNMANAGED_DETAIL);
+        runner.listing.set_situation(CandidateState::Standby, Situation::Unmanaged, "");
         runner.listing.set_impairment(None);
         runner.listing.set_outdated_ttl(None);
         runner.listing.update(|report| report.conflict = None);

@@ -1,13 +1,11 @@
 //! Priorities of candidates, and which candidate yields to which.
 //!
-//! The cluster serves a queue in the order of arrival. Each candidate writes its priority at the
-//! start of the description of its queue entry, and goes to the end of the queue when it sees a
-//! better one behind it. The queue is thus sorted before its holder fails, and a wrong priority can
-//! never result in two holders.
+//! The cluster serves a queue in the order of arrival. Each candidate has its priority in its
+//! queue entry, and goes to the end of the queue when it sees a better one behind it. The queue is
+//! thus sorted before its holder fails, and a wrong priority can never result in two holders.
 
 use std::cmp::Reverse;
 
-use quorumd_client::messages::Remark;
 use quorumd_client::{HexId, Mode, Place};
 
 /// The entries of a queue, in order.
@@ -51,32 +49,14 @@ impl Preference {
     /// Returns the description of a queue entry, such as `[priority 100, preempts] the user's
     /// text`.
     pub fn describe(self, info: Option<String>) -> Option<String> {
-        if self == Self::default() && info.as_deref().and_then(Self::read).is_none() {
-            return info;
-        }
-        let preempts = if self.preempts { ", preempts" } else { "" };
-        let info = info.map(|info| format!(" {info}")).unwrap_or_default();
-        Some(format!("[priority {}{preempts}]{info}", self.priority))
+        Place::ranked_info(self.priority, self.preempts, info)
     }
-
-    fn read(info: &str) -> Option<Self> {
-        let Remark::Ranked { priority, preempts, .. } = Remark::read(info) else { return None };
-        Some(Self { priority, preempts })
-    }
-
-    fn of(place: &Place) -> Self {
-        Self::read(&place.info).unwrap_or_default()
-    }
-}
-
-fn priority(place: &Place) -> u16 {
-    Preference::of(place).priority
 }
 
 /// Returns a better candidate that waits behind the queue entry of `lease`.
 pub fn better_behind(places: &QueueEntries, lease: HexId) -> Option<&Place> {
     let own = own_entry(places, lease)?;
-    places.waiters.iter().find(|place| place.token > own.token && priority(place) > priority(own))
+    places.waiters.iter().find(|place| place.token > own.token && place.priority > own.priority)
 }
 
 /// Returns the queue entry of `lease`, and the one behind it that it follows: the first with a
@@ -95,10 +75,10 @@ fn own_entry(places: &QueueEntries, lease: HexId) -> Option<&Place> {
 /// one stops, and only when no worse candidate would get its slot.
 pub fn preempting(places: &QueueEntries, lease: HexId) -> Option<&Place> {
     places.first_blocked()?;
-    let worst = places.holders.iter().min_by_key(|place| (priority(place), Reverse(place.token)));
+    let worst = places.holders.iter().min_by_key(|place| (place.priority, Reverse(place.token)));
     let own = worst.filter(|place| place.lease == lease)?;
-    let mut better = places.waiters.iter().take_while(|place| priority(place) > priority(own));
-    better.find(|place| Preference::of(place).preempts)
+    let mut better = places.waiters.iter().take_while(|place| place.priority > own.priority);
+    better.find(|place| place.preempts)
 }
 
 #[cfg(test)]
@@ -157,15 +137,5 @@ mod tests {
             assert_eq!(places.first_blocked().is_some(), is_blocked, "{holder:?} {waiter:?}");
         }
         assert!(QueueEntries { slots: 1, ..places(0, "1") }.first_blocked().is_none());
-    }
-
-    #[test]
-    fn the_text_of_a_user_is_no_priority() {
-        let describe = |text: &str| Preference::default().describe(Some(text.into())).unwrap();
-        assert_eq!(describe("[urgent]"), "[urgent]");
-        for text in ["[urgent] a", "[priority 7] a"] {
-            assert_eq!(Remark::unranked(&describe(text)), text);
-        }
-        assert_eq!(Preference::read(&describe("[priority 7]")), Some(Preference::default()));
     }
 }

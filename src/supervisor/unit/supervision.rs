@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::io;
 
-use quorumd_client::{BootInstant, CandidateState, ServiceReport, StopCause};
+use quorumd_client::{BootInstant, CandidateState, Situation, StopCause};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -98,8 +98,7 @@ impl Supervision<'_> {
             UnitCondition::Starting(detail) => self.listing.set(CandidateState::Starting, detail),
             UnitCondition::Running => self.listing.set(CandidateState::Running, ""),
             UnitCondition::Broken(reason) => {
-                let detail = format!("{}{reason}", ServiceReport::NOT_WORKING);
-                self.listing.set(CandidateState::Starting, &detail);
+                self.listing.set_situation(CandidateState::Starting, Situation::NotWorking, reason);
             }
         }
     }

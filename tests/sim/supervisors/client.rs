@@ -68,8 +68,8 @@ impl Cluster {
         let view = read(&self.nodes[node].process.as_ref()?.view);
         let place = |entry: &QueueEntry| {
             let mut place = Place::new(entry.token.get(), HexId(entry.lease.get()));
-            place.info =
-                view.machine.lease(entry.lease).map(|it| it.info.clone()).unwrap_or_default();
+            let lease = view.machine.lease(entry.lease);
+            place.set_info(lease.map(|it| it.info.clone()).unwrap_or_default());
             place
         };
         let lock = self.work_lock(self.supervisors.hosts[&node].service.name);

@@ -223,7 +223,7 @@ impl HealthCode {
 
     /// Returns the entry for the status of a node.
     pub fn note(self, detail: impl ToString) -> HealthNote {
-        HealthNote { code: self.kind().name.to_owned(), detail: detail.to_string() }
+        HealthNote::new(self.kind().name, detail.to_string())
     }
 
     /// Returns the problems of the same host that include this one, the deepest cause first.

@@ -15,7 +15,7 @@ pub use self::code::{HealthCode, Kind, RunOn, Severity};
 pub use self::groups::{about_services, grouped, names};
 pub use self::platform::Platform;
 use super::{
-    CandidateState, HealthNote, Remark, ServiceId, ServiceProblemCode, ServiceState, ServiceView,
+    CandidateState, HealthNote, ServiceId, ServiceProblemCode, ServiceState, ServiceView,
     StatusAnswer, Unreachable,
 };
 
@@ -47,6 +47,9 @@ pub struct HealthProblem {
     /// What the problems of several services have in common if they are one.
     #[serde(skip)]
     cause: String,
+    /// The member that cannot be reached.
+    #[serde(skip)]
+    member: Option<String>,
 }
 
 /// Returns the problems of a node and of these services, the most severe first.
@@ -77,7 +80,7 @@ pub fn problems(status: &StatusAnswer, services: &[ServiceView]) -> Vec<HealthPr
     for view in services {
         let is_cause = |it: &HealthProblem| {
             it.code == HealthCode::PeerUnreachable
-                && Remark::peer_of(&it.detail).is_some_and(|host| view.lacks_standby_on(host))
+                && it.member.as_deref().is_some_and(|host| view.lacks_standby_on(host))
         };
         match (of_service(view), problems.iter().position(is_cause)) {
             (Some(problem), Some(cause)) => exposed.entry(cause).or_default().push(problem),
@@ -139,13 +142,14 @@ impl HealthProblem {
     fn of_host(note: &HealthNote) -> Self {
         let code = HealthCode::of(note);
         let Kind { severity, reason, remedy, .. } = code.kind();
-        let remedy = match Remark::read(&note.detail) {
-            Remark::Consumer(uid) => remedy.replace("USER", &uid.to_string()),
-            _ => remedy.to_owned(),
+        let remedy = match note.uid {
+            Some(uid) => remedy.replace("USER", &uid.to_string()),
+            None => remedy.to_owned(),
         };
         let detail = note.detail.clone();
+        let member = note.member.clone();
         let (symptoms, cause) = (Vec::new(), String::new());
-        Self { code, severity, service: None, detail, reason, remedy, symptoms, cause }
+        Self { code, severity, service: None, detail, reason, remedy, symptoms, cause, member }
     }
 
     fn of_service(code: HealthCode, id: &ServiceId, detail: &str) -> Self {

@@ -615,7 +615,7 @@ mod tests {
 
     #[test]
     fn members_with_the_same_problem_share_a_finding() {
-        let note = |code: &str| HealthNote { code: code.to_owned(), detail: "it is so".to_owned() };
+        let note = |code: &str| HealthNote::new(code, "it is so".to_owned());
         let found = after(|members| {
             status(&mut members[0]).health = vec![note("disk_low"), note("peer_unreachable")];
             status(&mut members[2]).health = vec![note("disk_low"), note("invented")];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorumd_base::SERVICE_REPORT_PREFIX;
-use quorumd_client::messages::{Remark, ServiceReport};
+use quorumd_client::messages::{ServiceReport, Situation};
 use quorumd_client::{
     CandidateState, CandidateView, Client, ServiceFailure, ServiceId, ServiceView,
 };
@@ -130,9 +130,9 @@ impl<'a> Handover<'a> {
         }
 
         let patience = if self.follows { FOLLOWING_MAX } else { ABSENCE_MAX };
-        match (target.state, Remark::read(&target.detail)) {
+        match (target.state, target.situation) {
             _ if now - *seen_at < patience => Progress::Pending,
-            (CandidateState::Standby, Remark::Application) => {
+            (CandidateState::Standby, Some(Situation::Application)) => {
                 Progress::Failed(format!("no copy of the application is calling on {host}"))
             }
             (CandidateState::Standby, _) => {
@@ -143,8 +143,9 @@ impl<'a> Handover<'a> {
     }
 }
 
-pub(super) fn state_line(CandidateView { host, state, detail, .. }: &CandidateView) -> String {
-    if detail.is_empty() || Remark::read(detail) == Remark::Application {
+pub(super) fn state_line(candidate: &CandidateView) -> String {
+    let CandidateView { host, state, detail, situation, .. } = candidate;
+    if detail.is_empty() || *situation == Some(Situation::Application) {
         return format!("{host} is {state}");
     }
     format!("{host} is {state}: {detail}")

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorumd_base::{Maintenance, ManageStep, Stage};
-use quorumd_client::messages::Remark;
+use quorumd_client::messages::Situation;
 use quorumd_client::{CandidateView, Client, Code, Error, ServiceId, ServiceKind, ServiceView};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
 use quorumd_supervisor::management::until_record;
@@ -302,7 +302,7 @@ async fn view_of(client: &Client, id: &ServiceId) -> Result<Option<ServiceView>,
 }
 
 fn is_hands_off(candidate: &CandidateView) -> bool {
-    Remark::read(&candidate.detail) == Remark::Unmanaged
+    candidate.situation == Some(Situation::Unmanaged)
 }
 
 fn refuse<T>(message: String) -> Result<T, Failure> {

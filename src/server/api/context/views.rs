@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use quorumd_base::{LeaseId, NodeId, Revision, limits};
 use quorumd_client::messages::{
-    EndReason as EndReasonView, HexId, Incarnation, Jump, JumpsAnswer, MemberRole, MemberView,
-    Mode as ModeView, PastHolder, Place, Record as RecordView, Revoker, Rise, RoleAfterChange,
-    Timed,
+    CauseCode, EndReason as EndReasonView, HexId, Incarnation, Jump, JumpsAnswer, MemberRole,
+    MemberView, Mode as ModeView, PastHolder, Place, Record as RecordView, Revoker, Rise,
+    RoleAfterChange, Timed,
 };
 use quorumd_engine::replica::{MemberStatus, View};
 use quorumd_engine::state::{
@@ -66,12 +66,12 @@ pub fn entry_view(view: &View, status: &NodeStatus, kind: QueueKind, entry: &Que
     place.node = lease.and_then(|lease| status.recorded_name(&view.machine, lease.node));
     place.pid = lease.and_then(|lease| lease.pid);
     place.uid = lease.map(|lease| lease.uid);
-    place.info = match kind {
+    place.set_info(match kind {
         QueueKind::Barrier | QueueKind::Election => {
             lease.map(|lease| lease.info.clone()).unwrap_or_default()
         }
         QueueKind::Lock => text(&entry.value),
-    };
+    });
     place.mode = (kind == QueueKind::Lock).then_some(match entry.mode {
         Mode::Exclusive => ModeView::Exclusive,
         Mode::Shared => ModeView::Shared,
@@ -157,6 +157,7 @@ pub fn past_holders(view: &View, status: &NodeStatus, queue: &QueueName) -> Vec<
                 EndReason::Revoked { .. } => EndReasonView::Revoked,
             },
             cause: Some(hold.cause.clone()).filter(|cause| !cause.is_empty()),
+            cause_code: CauseCode::read(&hold.cause),
             revoked_by: match reason {
                 EndReason::Revoked { node, uid } => {
                     Some(Revoker { node: status.recorded_name(&view.machine, node), uid })

@@ -286,7 +286,7 @@ mod tests {
     #[test]
     fn status_for_members_fits_in_an_answer() {
         let mut status = starting_view(&Starting::new("n1", "blue").status());
-        let note = |code: &str| HealthNote { code: code.to_owned(), detail: "ü".repeat(9_000) };
+        let note = |code: &str| HealthNote::new(code, "ü".repeat(9_000));
         status.health = vec![note("reload_failed"); 16];
         status.health.extend(vec![note("peer_unreachable"); limits::MEMBERS_MAX]);
         let link = |connected| LinkView {

@@ -45,7 +45,7 @@ pub(super) fn health(readings: &[Reading], rules: &AccessRules) -> Vec<HealthNot
             if let Some(rule) = rules.agent_rules().find(|rule| Some(rule.uid()) == largest) {
                 detail += &format!(" (the agents of @{})", rule.rights.name);
             }
-            notes.push(code.note(detail));
+            notes.push(HealthNote { uid: largest, ..code.note(detail) });
         }
     }
 

@@ -159,9 +159,7 @@ fn describe(node: &Node, kind: ConcernKind, member: &str) -> HealthNote {
         ConcernKind::CannotWrite => {
             HealthCode::VoterCannotWrite.note(symptoms::cannot_write(member))
         }
-        ConcernKind::Silent => {
-            HealthCode::PeerUnreachable.note(format!("{member}: it does not respond to the leader"))
-        }
+        ConcernKind::Silent => symptoms::unreachable(member, "it does not respond to the leader"),
         ConcernKind::Behind => {
             HealthCode::MemberBehind.note(format!("{member} has stopped applying changes"))
         }

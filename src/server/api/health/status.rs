@@ -55,7 +55,7 @@ pub(super) fn status_of(services: &Services, observations: &Observations) -> Sta
     view.ready &= status.gate == Gate::Open;
     view.health = symptoms::of_host(services, &status, observations);
 
-    let note = |(code, detail): (&str, String)| HealthNote { code: code.to_owned(), detail };
+    let note = |(code, detail): (&str, String)| HealthNote::new(code, detail);
     view.notes.extend(enrolment.notes().map(note));
     view.notes.extend(copied_volume(host.node()).map(|detail| note(("copied_volume", detail))));
     view.notes.extend(holder_notes::notes(host));

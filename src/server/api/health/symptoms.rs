@@ -218,8 +218,8 @@ fn of_node(node: &Node, status: &NodeStatus) -> Vec<HealthNote> {
         }
     }
 
-    let unreachable = unreachable_peers(node, status);
-    notes.extend(unreachable.iter().map(|it| HealthCode::PeerUnreachable.note(it)));
+    let peers = unreachable_peers(node, status);
+    notes.extend(peers.iter().map(|(member, reason)| unreachable(member, reason)));
     notes
 }
 
@@ -227,7 +227,13 @@ pub(super) fn cannot_write(voter: &str) -> String {
     format!("the voter {voter} cannot write, because its disk is full or hangs")
 }
 
-fn unreachable_peers(node: &Node, status: &NodeStatus) -> BTreeSet<String> {
+pub(super) fn unreachable(member: &str, reason: &str) -> HealthNote {
+    let note = HealthCode::PeerUnreachable.note(format!("{member}: {reason}"));
+    HealthNote { member: Some(member.to_owned()), ..note }
+}
+
+/// Returns the name of each such member, and the reason.
+fn unreachable_peers(node: &Node, status: &NodeStatus) -> BTreeSet<(String, String)> {
     let silent: BTreeSet<_> = status.silences().map(|(member, _)| member.node).collect();
     let describe = |link: &PeerStatus| {
         let reason = if link.connected.is_none() {
@@ -239,7 +245,7 @@ fn unreachable_peers(node: &Node, status: &NodeStatus) -> BTreeSet<String> {
         } else {
             return None;
         };
-        Some(format!("{}: {reason}", link.name))
+        Some((link.name.clone(), reason))
     };
     links(node, status).filter_map(describe).collect()
 }

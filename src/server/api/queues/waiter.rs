@@ -55,9 +55,8 @@ use crate::sidecar::workers::NamedPid;
 
 /// The longest time for which a request sleeps without looking at its queue entry.
 const SLEEP_MAX: Span = Span::from_secs(3_600);
-/// The reason for a queue entry that is gone while its lease lives. Released clients compare this
-/// text (`client/acquire.rs`), so it must not change.
-pub(super) const RELEASED: &str = "the place was released";
+/// The reason for a queue entry that is gone while its lease lives.
+pub(super) const RELEASED: &str = quorumd_client::messages::PlaceMessage::RELEASED;
 
 /// The queue entry that a caller requests.
 pub struct QueueRequest {

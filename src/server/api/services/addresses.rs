@@ -58,8 +58,5 @@ fn claim_of(machine: &StateMachine, leader: &Leader) -> Option<AddressClaim> {
     }
 
     // A supervisor of 0.7.0 claims nothing, and its entry may be adopted after a maintenance.
-    let file = leader.report(machine)?.file?;
-    let ips = file.listed_ips()?.split(", ").filter_map(|ip| ip.parse().ok()).collect();
-    let segment = file.settings.get("segment").and_then(|it| it.split('"').nth(1));
-    Some(AddressClaim { ips, segment: segment.unwrap_or_default().to_owned() })
+    leader.report(machine)?.file?.listed_addresses()
 }

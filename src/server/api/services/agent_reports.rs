@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use quorumd_base::{AgentName, Priority, Span, limits};
 use quorumd_client::messages::{
-    CandidateState, EndReason, PastHolder, Remark, ServiceId, ServiceReport,
+    CandidateState, CauseCode, EndReason, PastHolder, ServiceId, ServiceReport,
 };
 use quorumd_engine::state::{Condition, Operation, Record};
 
@@ -193,8 +193,7 @@ pub(super) async fn delete(context: &Context, request: ApiRequest) -> ApiResult 
 
         // A supervisor also withdraws when its command has failed, or has lost its lease.
         let was_stopped = |last: &PastHolder| {
-            last.end == EndReason::Released
-                && last.cause.as_deref().map(Remark::read) != Some(Remark::RenewedLate)
+            last.end == EndReason::Released && last.cause_code != Some(CauseCode::RenewedLate)
         };
         let history = history_if_down(&context.node, &id).unwrap_or_default();
         if history.first().is_none_or(was_stopped) {

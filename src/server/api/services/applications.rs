@@ -6,7 +6,9 @@
 use std::time::{Duration, SystemTime};
 
 use quorumd_base::{MOVE_PREFIX, PAUSE_PREFIX, Span};
-use quorumd_client::messages::{CandidateState, DurationText, Exclusion, ServiceId, ServiceReport};
+use quorumd_client::messages::{
+    CandidateState, DurationText, Exclusion, ServiceId, ServiceReport, Situation,
+};
 use quorumd_engine::replica::RequestError;
 use quorumd_engine::state::{Candidate, Condition, Lease, Operation, Selection, StateMachine};
 use quorumd_support::os::{millis_since_1970, time_text};
@@ -160,7 +162,7 @@ pub(super) fn describe_leader(
         _ => format!("within {}", DurationText(lease.ttl.as_duration())),
     };
     report.state = CandidateState::Stopping;
-    report.detail = format!("{} whose last step ends {end}", ServiceReport::APPLICATION);
+    report.describe(Situation::Application, &format!(" whose last step ends {end}"));
     if let (Some(Candidate { queue, token, .. }), None) = (inherited, obstacle) {
         report.detail += ": it led before the outage";
         if machine.may_renew_token(&queue, token) {
@@ -175,6 +177,6 @@ pub(super) fn describe_leader(
 pub(super) fn standby_report() -> ServiceReport {
     let mut report =
         ServiceReport::new(CandidateState::Standby, millis_since_1970(SystemTime::now()));
-    ServiceReport::APPLICATION.clone_into(&mut report.detail);
+    report.describe(Situation::Application, "");
     report
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorumd_base::{SERVICE_REPORT_PREFIX, Span, Stage, limits};
-use quorumd_client::messages::{Exclusion, HealthNote, Remark, ServiceId};
+use quorumd_client::messages::{Exclusion, HealthNote, ServiceId};
 use quorumd_engine::replica::{RequestError, Role};
 use quorumd_engine::state::{Condition, Operation, Record, Selection};
 use serde::Deserialize;
@@ -162,7 +162,7 @@ pub(crate) fn notes(context: &Context, subject: &Subject) -> Vec<HealthNote> {
             Some(order) => (HealthNote::HANDOVER_ORDERED, order.as_str()),
             None => (HealthNote::HANDOVER_WANTED, "this host is behind, and another one is ready"),
         };
-        Some(HealthNote { code: code.to_owned(), detail: Remark::about(&id, cause) })
+        Some(HealthNote::handover(code, &id, cause))
     };
     context.handovers.all().into_iter().filter_map(note).collect()
 }

@@ -9,7 +9,7 @@ use quorumd_base::{
     Stage, Token,
 };
 use quorumd_client::messages::{
-    CandidateState, Drained, Move, PastHolder, Remark, ServiceId, ServiceKind, ServiceReport,
+    CandidateState, CauseCode, Drained, Move, PastHolder, ServiceId, ServiceKind, ServiceReport,
     Unreachable,
 };
 use quorumd_engine::replica::{PromiseState, View};
@@ -167,9 +167,7 @@ impl Entry {
             entry.unmanaged_since_ms = last_step.and_then(|step| Some(step.author?.at.0));
         }
         entry.history = past_holders(view, status, &name);
-        entry
-            .history
-            .retain(|past| past.cause.as_deref().map(Remark::read) != Some(Remark::NotStarted));
+        entry.history.retain(|past| past.cause_code != Some(CauseCode::NotStarted));
         let Some(queue) = machine.listed_queue(&name) else { return entry };
 
         // Agents run no service files.
@@ -211,8 +209,7 @@ impl Entry {
 
         // Any program may campaign in the election of a service file.
         if let Some(lease) = queue.holders.first().and_then(|leader| machine.lease(leader.lease)) {
-            let info = entry.id.supervisor_info();
-            entry.holder_reports = info.is_some_and(|info| Remark::unranked(&lease.info) == info);
+            entry.holder_reports = entry.id.is_supervisor(&lease.info);
             entry.describe_application(lease, machine, status);
         }
         entry

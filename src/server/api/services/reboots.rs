@@ -64,5 +64,5 @@ fn note(code: &str, what: &str, hosts: &[Reboot]) -> Option<HealthNote> {
         names.push(format!("and {} more", hosts.len() - NAMES_MAX));
     }
     let detail = format!("{what}: {}", names.join(", "));
-    (!hosts.is_empty()).then(|| HealthNote { code: code.to_owned(), detail })
+    (!hosts.is_empty()).then(|| HealthNote::new(code, detail))
 }

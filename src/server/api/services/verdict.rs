@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use quorumd_base::{AgentName, age_ms};
 use quorumd_client::messages::{
-    CandidateState, CandidateView, EndReason, FileReport, Remark, ServiceFailure, ServiceKind,
+    CandidateState, CandidateView, EndReason, FileReport, ServiceFailure, ServiceKind,
     ServiceProblem, ServiceProblemCode as Code, ServiceReport, ServiceState, ServiceView,
+    Situation,
 };
 
 use super::agreement::Files;
@@ -38,6 +39,7 @@ pub(super) fn judge(entry: Entry, hosts: &Hosts) -> ServiceView {
         kind: entry.id.kind,
         name: entry.id.name.clone(),
         state: ServiceState::Ok,
+        unmanaged: false,
         hosts: Vec::new(),
         since_ms: None,
         standbys: Vec::new(),
@@ -72,6 +74,7 @@ fn describe_unknown(view: &mut ServiceView) {
     let last = if view.is_unmanaged() { "unmanaged".to_owned() } else { view.state.to_string() };
     view.note = Some(format!("this host receives no changes; the last known state is `{last}`"));
     view.state = ServiceState::Unknown;
+    view.unmanaged = false;
     view.since_ms = None;
     view.problem = None;
     view.standbys.clear();
@@ -85,6 +88,7 @@ fn describe_stopped(view: &mut ServiceView, host: &str) {
     if let Some(own) = view.candidates.iter_mut().find(|candidate| candidate.host == host) {
         own.state = CandidateState::Unfit;
         own.detail.clone_from(&detail);
+        own.situation = None;
     }
     view.note = Some(detail);
 }
@@ -94,6 +98,7 @@ fn as_reported(HostReport { host, report, .. }: &HostReport) -> CandidateView {
         host: host.clone(),
         state: report.state,
         detail: report.detail.clone(),
+        situation: report.situation,
         failure: report.failure.clone(),
         unreachable: None,
     }
@@ -174,6 +179,7 @@ fn judge_job(view: &mut ServiceView, entry: &Entry, now_ms: u64) {
 /// Nobody observes an unmanaged service, so it counts neither as running nor as down.
 fn describe_unmanaged(view: &mut ServiceView, entry: &Entry, hosts: &Hosts) {
     view.state = ServiceState::Paused;
+    view.unmanaged = true;
     view.since_ms = entry.unmanaged_since_ms;
     view.hosts = entry.holders.iter().map(|(host, _)| host.clone()).collect();
     view.candidates.retain(|candidate| hosts.members.contains(&candidate.host));
@@ -295,8 +301,8 @@ fn risk(view: &ServiceView, entry: &Entry, hosts: &Hosts) -> Option<ServiceProbl
 
 /// Returns the obstacle of a stop that no reset ends. It can outlast the lease.
 pub(super) fn unfenced_failed_stop(report: &ServiceReport) -> Option<&str> {
-    let Remark::CannotStop(obstacle) = Remark::read(&report.detail) else { return None };
-    report.file.as_ref()?.lacks_fence().then_some(obstacle)
+    let has_failed = report.situation == Some(Situation::CannotStop);
+    (has_failed && report.file.as_ref()?.lacks_fence()).then(|| report.explanation())
 }
 
 /// Returns what the service waits for, and its pause, its move or its missing hosts.
@@ -324,11 +330,10 @@ fn notes(view: &ServiceView, entry: &Entry) -> Vec<String> {
 /// Describes the start or stop of a holder, if it has failed or takes too long.
 fn stuck(host: &str, entry: &Entry, now_ms: u64) -> Option<String> {
     let report = entry.report(host);
-    match Remark::read(report.map_or("", |report| &report.detail)) {
-        Remark::CannotStop(obstacle) => {
-            return Some(format!("it cannot stop on {host}: {obstacle}"));
-        }
-        Remark::NotWorking(reason) => return Some(format!("it does not work on {host}: {reason}")),
+    let why = report.map_or("", ServiceReport::explanation);
+    match report.and_then(|report| report.situation) {
+        Some(Situation::CannotStop) => return Some(format!("it cannot stop on {host}: {why}")),
+        Some(Situation::NotWorking) => return Some(format!("it does not work on {host}: {why}")),
         _ => {}
     }
 
@@ -382,6 +387,7 @@ fn candidates(entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Vec<CandidateV
         host: rule.clone(),
         state: CandidateState::Absent,
         detail: String::new(),
+        situation: None,
         failure: last_failure(rule, entry),
         unreachable: None,
     });
@@ -429,15 +435,15 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
 
     // The supervisor may not know yet that its host is unfit.
     let current = report.filter(|report| report.state == state || report.is_of_application());
-    let (state, detail) = match (state, hosts.behind.get(host)) {
-        (Standby | Following | Absent, Some(reason)) => (Unfit, reason.as_str()),
+    let (state, detail, situation) = match (state, hosts.behind.get(host)) {
+        (Standby | Following | Absent, Some(reason)) => (Unfit, reason.as_str(), None),
         (Absent, None) if report.and_then(unfenced_failed_stop).is_some() => {
-            (Unfit, report.map_or("", |report| &report.detail))
+            (Unfit, report.map_or("", |report| &report.detail), Some(Situation::CannotStop))
         }
         (Running | Starting | Standby | Following, _) if files.lacks_work(host) => {
-            (Unfit, FileReport::LACKS_WORK)
+            (Unfit, FileReport::LACKS_WORK, None)
         }
-        _ => (state, current.map_or("", |report| &report.detail)),
+        _ => (state, current.map_or("", |it| &it.detail), current.and_then(|it| it.situation)),
     };
 
     let failure = report.and_then(|report| report.failure.clone());
@@ -445,6 +451,7 @@ fn candidate(host: &str, entry: &Entry, hosts: &Hosts, files: &Files<'_>) -> Can
         host: host.to_owned(),
         state,
         detail: detail.to_owned(),
+        situation,
         failure,
         unreachable: None,
     }
@@ -496,13 +503,24 @@ fn in_states<'a>(view: &'a ServiceView, states: &[CandidateState]) -> Vec<&'a Ca
 
 /// Says for each of the hosts why it does not run the service.
 fn reasons(hosts: &[&CandidateView]) -> String {
-    let reason = |CandidateView { host, state, detail, failure, .. }: &&CandidateView| match state {
+    let mut all: Vec<String> = hosts.iter().take(REASONS_MAX).copied().map(reason).collect();
+    match hosts.len() {
+        0 => all.push("its hosts were removed from the cluster".to_owned()),
+        count if count > REASONS_MAX => all.push(format!("and {} more", count - REASONS_MAX)),
+        _ => {}
+    }
+    all.join("; ")
+}
+
+fn reason(candidate: &CandidateView) -> String {
+    let CandidateView { host, state, detail, situation, failure, .. } = candidate;
+    match state {
         CandidateState::Drained | CandidateState::Rebooting => format!("{host} is {state}"),
         CandidateState::Absent if AgentName::parse_rule(host).is_some() => {
             let cause = failure.as_ref().map(|it| format!(" ({})", it.detail));
             format!("no agent of {host} has a candidate{}", cause.unwrap_or_default())
         }
-        CandidateState::Absent if Remark::read(detail) == Remark::Application => {
+        CandidateState::Absent if *situation == Some(Situation::Application) => {
             format!("no copy of the application is calling on {host}")
         }
         CandidateState::Absent => format!("{host} or its supervisor is down"),
@@ -513,14 +531,7 @@ fn reasons(hosts: &[&CandidateView]) -> String {
             Some(failure) => format!("{host}: {}", failure.detail),
             None => format!("{host}: {state}"),
         },
-    };
-    let mut all: Vec<String> = hosts.iter().take(REASONS_MAX).map(reason).collect();
-    match hosts.len() {
-        0 => all.push("its hosts were removed from the cluster".to_owned()),
-        count if count > REASONS_MAX => all.push(format!("and {} more", count - REASONS_MAX)),
-        _ => {}
     }
-    all.join("; ")
 }
 
 fn problem(code: Code, detail: String) -> Option<ServiceProblem> {

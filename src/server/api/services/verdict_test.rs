@@ -1,7 +1,7 @@
 //! Tests which situations of a service or a job are problems.
 
 use quorumd_client::messages::{
-    FileReport, ServiceFailure, ServiceId, ServiceReport, ServiceView, Unreachable,
+    FileReport, ServiceFailure, ServiceId, ServiceReport, ServiceView, Situation, Unreachable,
 };
 
 use super::facts::{Entry, HostReport, Hosts};
@@ -28,12 +28,12 @@ fn judged(id: &str, reports: &str) -> ServiceView {
         let since_ms = since_ms + if words.contains(&"future") { 86_400_000 } else { 0 };
         let mut report =
             ServiceReport::new(serde_json::from_value(words[0].into()).unwrap(), since_ms);
-        report.detail = match words.last() {
-            Some(&"stuck") => "cannot stop: why".to_owned(),
-            Some(&"broken") => "not working: why".to_owned(),
-            Some(&"application") => ServiceReport::APPLICATION.to_owned(),
-            _ => "why".to_owned(),
-        };
+        match words.last() {
+            Some(&"stuck") => report.describe(Situation::CannotStop, "why"),
+            Some(&"broken") => report.describe(Situation::NotWorking, "why"),
+            Some(&"application") => report.describe(Situation::Application, ""),
+            _ => report.detail = "why".to_owned(),
+        }
         report.failure =
             host_if("failed").map(|detail| ServiceFailure { at_ms: NOW_MS - 60_000, detail });
         report.conflict = host_if("conflict");
