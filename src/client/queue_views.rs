@@ -34,6 +34,13 @@ impl Client {
         self.first_page(with_join_times(Call::new(Method::GET, "/v1/locks")), limit).await
     }
 
+    /// As [`Client::first_locks`], but begins after this name.
+    #[doc(hidden)]
+    pub async fn locks_after(&self, name: &[u8], limit: u64) -> Result<LocksAnswer, Error> {
+        let list = Call::new(Method::GET, "/v1/locks").query("start_after", name);
+        self.first_page(with_join_times(list), limit).await
+    }
+
     /// Returns an election with its leader and its candidates, without their `joined_ms`.
     pub async fn election(&self, name: impl AsRef<[u8]>) -> Result<ElectionView, Error> {
         self.json(&Call::new(Method::GET, "/v1/elections/").name(name.as_ref())).await
@@ -57,6 +64,13 @@ impl Client {
     /// applied them. Needs no leader.
     pub async fn first_elections(&self, limit: u64) -> Result<ElectionsAnswer, Error> {
         self.first_page(with_join_times(Call::new(Method::GET, "/v1/elections")), limit).await
+    }
+
+    /// As [`Client::first_elections`], but begins after this name.
+    #[doc(hidden)]
+    pub async fn elections_after(&self, name: &[u8], limit: u64) -> Result<ElectionsAnswer, Error> {
+        let list = Call::new(Method::GET, "/v1/elections").query("start_after", name);
+        self.first_page(with_join_times(list), limit).await
     }
 
     /// Returns the elections whose names continue `prefix`, as this node has applied them. Needs no

@@ -12,9 +12,12 @@ use quorumd_client::{
 };
 use quorumd_supervisor::candidate::pause::Paused;
 use quorumd_supervisor::exit::{Failure, UNAVAILABLE};
+use serde::Serialize;
 use tokio::time::{sleep_until, timeout};
 
+use super::events::Events;
 use super::overview::{Observations, Overview, Responses};
+use super::queues::{LastListing, Listing, Moment, QueueRow};
 
 /// Time between two rounds of requests if nothing changes.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -121,6 +124,43 @@ async fn ask(client: &Client) -> Result<Responses, Error> {
         leases: unless_unavailable(leases)?,
         services: unless_unavailable(services)?.ok(),
     })
+}
+
+/// The locks and elections that a filter has found. The fields are those of an [`Overview`].
+#[derive(Default, Serialize)]
+pub struct FoundQueues {
+    queues: Vec<QueueRow>,
+    queues_cut: Vec<String>,
+}
+
+/// Returns the first locks and elections whose names have this prefix. A list that the daemon
+/// refuses is left out, because the overview reports that.
+pub async fn find_queues(client: &Client, prefix: &[u8]) -> Result<FoundQueues, Error> {
+    // A list begins after a name, but the prefix itself may be the name that is wanted.
+    let mut before = prefix.to_vec();
+    if let Some(byte) = before.pop().and_then(|last| last.checked_sub(1)) {
+        before.extend([byte, u8::MAX]);
+    }
+    let (status, locks, elections) = tokio::join!(
+        client.status(),
+        client.locks_after(&before, LIST_MAX),
+        client.elections_after(&before, LIST_MAX),
+    );
+    let moment = Moment { now: Instant::now(), now_ms: status?.time_ms, is_current: false };
+    let locks = unless_unavailable(locks)?.map(Listing::of_locks);
+    let elections = unless_unavailable(elections)?.map(Listing::of_elections);
+
+    let mut found = FoundQueues::default();
+    for (kind, plural, command, listing) in [
+        ("lock", "locks", "lock --list", locks),
+        ("election", "elections", "elect --list", elections),
+    ] {
+        let listing = listing.unwrap_or_default().with_prefix(prefix);
+        found.queues_cut.extend(listing.cut_note(plural, command));
+        let (mut earlier, mut events) = (LastListing::default(), Events::default());
+        found.queues.extend(earlier.replace(kind, listing, &[], moment, &mut events));
+    }
+    Ok(found)
 }
 
 fn unless_unavailable<T>(response: Result<T, Error>) -> Result<Result<T, Error>, Error> {

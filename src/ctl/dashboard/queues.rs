@@ -137,6 +137,16 @@ impl Listing {
         Self { reach: last.map_or(Reach::Nothing, Reach::Through), ..self }
     }
 
+    /// Keeps the names with this prefix. The list must begin at the prefix or before it.
+    pub fn with_prefix(mut self, prefix: &[u8]) -> Self {
+        let is_beyond = |name: &[u8]| name > prefix && !name.starts_with(prefix);
+        if self.queues.last().is_some_and(|last| is_beyond(&last.name[..])) {
+            self.reach = Reach::Everything;
+        }
+        self.queues.retain(|queue| queue.name.starts_with(prefix));
+        self
+    }
+
     /// Says that the list is cut, if it is.
     pub fn cut_note(&self, plural: &str, command: &str) -> Option<String> {
         let count = self.queues.len();
@@ -351,6 +361,15 @@ mod tests {
         view.see(Listing::default(), 0);
         view.see(held("acz"), 0);
         assert_eq!(view.events(), ["lock b free", "lock a held by n1"]);
+    }
+
+    #[test]
+    fn a_filtered_list_is_cut_only_if_more_names_can_have_the_prefix() {
+        for (names, is_cut) in [("ab", true), ("abc", false)] {
+            let found = held(names).cut().with_prefix(b"b");
+            assert_eq!(found.queues.len(), 1);
+            assert_eq!(found.cut_note("locks", "lock --list").is_some(), is_cut, "{names}");
+        }
     }
 
     #[test]

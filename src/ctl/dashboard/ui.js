@@ -6,6 +6,11 @@ const LATE_AFTER_MS = 5000;
 const BROKEN_AFTER_MS = 15000;
 // The pause before a request for keys is repeated after an error.
 const RETRY_AFTER_MS = 3000;
+// The bounds of the pause between two requests for the details of members.
+const DETAILS_PAUSE_MIN_MS = 1000;
+const DETAILS_PAUSE_MAX_MS = 10000;
+// The banner counts the troubled services if there are more than this, and else names them.
+const NAMED_MAX = 3;
 
 const at = id => document.getElementById(id);
 
@@ -13,12 +18,15 @@ const at = id => document.getElementById(id);
 // its content is a text or a list of nodes. No text is ever parsed as HTML.
 //
 // Only what differs is changed, so that selected text stays selected. A node with an `id` keeps its
-// element when others are inserted or removed before it.
+// element, and so the focus, wherever it moves.
 function show(parent, nodes) {
   if (!parent.children.length) parent.textContent = '';
+  const focused = document.activeElement;
   const ids = new Set(nodes.map(([, , , options]) => options?.id));
-  for (const child of [...parent.children]) {
-    if (child.dataset.id !== undefined && !ids.has(child.dataset.id)) child.remove();
+  const kept = new Map();
+  for (const child of parent.querySelectorAll(':scope > [data-id]')) {
+    if (ids.has(child.dataset.id)) kept.set(child.dataset.id, child);
+    else child.remove();
   }
 
   let next = parent.firstElementChild;
@@ -27,10 +35,11 @@ function show(parent, nodes) {
     if (element?.localName === tag && element.dataset.id === id) {
       next = element.nextElementSibling;
     } else {
-      element = parent.insertBefore(document.createElement(tag), next);
+      element = parent.insertBefore(kept.get(id) ?? document.createElement(tag), next);
       if (id !== undefined) element.dataset.id = id;
       if (columns) element.colSpan = columns;
     }
+    kept.delete(id);
 
     if (element.className !== name) element.className = name;
     if (Array.isArray(content)) show(element, content);
@@ -39,6 +48,7 @@ function show(parent, nodes) {
     }
   }
   while (parent.children.length > nodes.length) parent.lastElementChild.remove();
+  if (focused !== document.activeElement) focused?.focus({preventScroll: true});
 }
 
 const row = (name, ...cells) => ['tr', name, cells.map(cell => ['td', ...cell])];
@@ -48,8 +58,25 @@ const lines = texts => texts.filter(Boolean).map(text => ['div', '', text]);
 const isNew = age => (/^[0-2]s$/.test(age) ? 'new' : '');
 const counted = (count, noun) => `${count.toLocaleString('en')} ${noun}${count === 1 ? '' : 's'}`;
 
-// The last overview, when the daemon last responded, and what the members say about themselves.
-const last = {view: null, at: null, details: []};
+// The last overview, and when the daemon last responded.
+const last = {view: null, at: null};
+
+// What the members say about themselves.
+const details = {
+  members: [],
+  // Who leads and who is connected, and since when the page has known that.
+  situation: '',
+  changedAt: 0,
+  // The situation in which `members` was requested. Their problems hold only in that one.
+  readIn: null,
+  // When the next request is due. Infinite while one is under way.
+  dueAt: 0,
+};
+
+// The response for the filter of locks and elections. Null without a filter.
+let found = null;
+// Cancels the request for `found` that is under way. Null if there is none.
+let finding = null;
 
 // The page may be on a shared screen, so every reload hides the values again.
 let showsValues = false;
@@ -83,11 +110,12 @@ function memberCard(member) {
   const isLost = isConnected && member.connected === false;
   const dot = isLost ? 'lost' : member.connected && isCurrent() ? '' : 'unknown';
   const look = isLost ? 'gone' : member.role === 'leader' ? 'leads' : '';
-  const details = isLost ? null : last.details.find(each => each.name === member.name);
-  const facts = details && {
-    Version: details.version,
-    'Free disk': details.free_disk,
-    Certificate: details.certificate_ms === null ? '?' : timeLeft(details.certificate_ms),
+  const own = isLost ? null : details.members.find(each => each.name === member.name);
+  const problems = own && isConnected && details.readIn === details.situation ? own.problems : [];
+  const facts = own && {
+    Version: own.version,
+    'Free disk': own.free_disk,
+    Certificate: own.certificate_ms === null ? '?' : timeLeft(own.certificate_ms),
   };
   const terms = Object.entries(facts ?? {}).flatMap(([name, value]) => [
     ['dt', '', name],
@@ -100,7 +128,7 @@ function memberCard(member) {
     ['small', '', memberState(member)],
     ['small', '', member.address],
     ['dl', '', terms],
-    ['small', 'bad', details?.problems.join(', ').replaceAll('_', ' ') ?? ''],
+    ['small', 'bad', problems.join(', ').replaceAll('_', ' ')],
   ];
   return ['div', `member ${look}`, parts];
 }
@@ -170,7 +198,7 @@ const opened = new Set();
 function failoverRow([time, host, cause]) {
   const blank = ['', ''];
   const times = [
-    ['wide', time],
+    ['', time],
     ['wide', ''],
   ];
   return row('failover soft', blank, ['', 'stopped on'], ['', host], ...times, ['', cause]);
@@ -201,7 +229,7 @@ function serviceRows(service) {
     ['', title],
     ['', status],
     ['', service.hosts],
-    ['soft wide', service.since],
+    ['soft', service.since],
     ['wide', service.standbys],
     ['soft', remark],
   );
@@ -214,6 +242,53 @@ at('services').addEventListener('click', event => {
   if (!opened.delete(id)) opened.add(id);
   showLists();
 });
+
+function showQueues() {
+  if (!last.view) return;
+
+  // A virtual IP has the name of its service, which is not the name of its election.
+  const isAddress = it => it.kind === 'address' && it.name.startsWith(at('queue-prefix').value);
+  const queues = found
+    ? [...found.queues, ...last.view.queues.filter(isAddress)]
+    : last.view.queues;
+  show(at('queues-cut'), lines((found ?? last.view).queues_cut));
+  show(at('queues'), rowsOr(queues.flatMap(queueRows), 'No locks or elections to show.'));
+}
+
+// An overview has only the first locks and elections, so a filter needs requests of its own.
+async function findQueues() {
+  finding?.abort();
+  const loading = new AbortController();
+  finding = loading;
+
+  const prefix = typedPrefix('queue-prefix');
+  const signal = AbortSignal.any([loading.signal, AbortSignal.timeout(BROKEN_AFTER_MS)]);
+  const failure = error => ({queues: [], queues_cut: [`The filter has failed: ${error.message}`]});
+  const read = () => request(`/queues?${prefix}`, {signal}).then(response => response.json());
+  const result = prefix ? await read().catch(failure) : null;
+  if (loading.signal.aborted) return;
+
+  finding = null;
+  found = result;
+  showQueues();
+}
+
+at('queue-prefix').addEventListener('input', findQueues);
+
+// Returns the bytes that the text of a filter stands for, percent-encoded. The text is a name as
+// the page shows it: with escapes (`escaped` in `terminal.rs`), and with `…` if it is cut.
+function typedPrefix(field) {
+  const encoder = new TextEncoder();
+  const escapes = {'\\\\': '\\', '\\n': '\n', '\\r': '\r', '\\t': '\t'};
+  const parts = /\\x([\da-f]{2})|\\u\{((?:10|[\da-f])?[\da-f]{1,4})\}|\\[\\nrt]|./gsu;
+  const text = at(field).value.replace(/(?<=.)…$/, '');
+  return text.replace(parts, (part, byte, code) => {
+    if (byte) return `%${byte}`;
+    const character = code ? String.fromCodePoint(parseInt(code, 16)) : (escapes[part] ?? part);
+    const bytes = [...encoder.encode(character)];
+    return bytes.map(it => `%${it.toString(16).padStart(2, '0')}`).join('');
+  });
+}
 
 function showLists() {
   const {view} = last;
@@ -230,8 +305,7 @@ function showLists() {
   at('service-list').hidden = !view.services.length;
   show(at('services'), view.services.flatMap(serviceRows));
   show(at('members'), view.members.map(memberCard));
-  show(at('queues-cut'), lines(view.queues_cut));
-  show(at('queues'), rowsOr(view.queues.flatMap(queueRows), 'No locks or elections to show.'));
+  showQueues();
   show(at('leases-cut'), lines([view.leases_cut]));
   const noLeases = isCurrent() ? 'None to show.' : 'Unknown.';
   show(at('leases'), rowsOr(view.leases_at_risk.map(leaseRow), noLeases));
@@ -242,14 +316,15 @@ function showLists() {
 }
 
 function showOverview(view) {
-  if (!last.view) followMembers();
   last.view = view;
   if (view.unavailable) return showDisconnected(view.unavailable);
   last.at = new Date();
   isConnected = true;
 
   const troubled = view.services.filter(each => each.has_problem).map(each => each.name);
-  const trouble = troubled.length ? `problems with ${troubled.join(', ')}` : '';
+  const names =
+    troubled.length > NAMED_MAX ? counted(troubled.length, 'service') : troubled.join(', ');
+  const trouble = names && `problems with ${names}`;
   const leader = view.leader ? `led by ${view.leader}` : 'no leader';
   document.title = `${view.cluster}: ${view.no_majority ? 'no majority' : trouble || leader}`;
   document.body.className = view.outdated ? 'outdated' : trouble && 'outage';
@@ -257,14 +332,17 @@ function showOverview(view) {
   const warning = view.outdated ?? (trouble && `There are ${trouble}.`);
   show(at('outdated'), lines([view.no_majority, warning]));
   show(at('problems'), lines(view.problems));
+  followMembers();
   showLists();
   followKeys();
+  if (found && !finding) findQueues();
 }
 
 function showDisconnected(reason) {
   isConnected = false;
   // The daemon may return with other data under the same revision.
   keys.revision = null;
+  details.situation = '';
 
   document.body.className = 'stale';
   at('live').textContent = 'disconnected';
@@ -275,19 +353,30 @@ function showDisconnected(reason) {
   document.title = `${at('cluster').textContent}: no response`;
 }
 
-// Polls rarely, and not for a hidden tab, because the daemon connects to every member for this.
+// Polls rarely, and not for a hidden tab, because the daemon connects to every member for this. But
+// the members learn of a change one by one, so the pauses start short after each change.
 async function followMembers() {
-  try {
-    if (document.hidden && last.details.length) return;
-    const signal = AbortSignal.timeout(BROKEN_AFTER_MS);
-    const {members, note} = await (await request('/members', {signal})).json();
-    last.details = members;
-    at('note').textContent = note;
-  } catch {
-    last.details = [];
-  } finally {
-    setTimeout(followMembers, 10000);
+  const {leader, term, outdated, members} = last.view;
+  const situation = JSON.stringify([leader, term, outdated, members.map(it => it.connected)]);
+  const now = performance.now();
+  if (situation !== details.situation) {
+    Object.assign(details, {situation, changedAt: now, readIn: null});
+    if (details.dueAt < Infinity) details.dueAt = now;
   }
+  if (now < details.dueAt || (document.hidden && details.members.length)) return;
+
+  details.dueAt = Infinity;
+  try {
+    const signal = AbortSignal.timeout(BROKEN_AFTER_MS);
+    const response = await (await request('/members', {signal})).json();
+    details.members = response.members;
+    at('note').textContent = response.note;
+  } catch {
+    details.members = [];
+  }
+  details.readIn = situation;
+  const pause = Math.max(DETAILS_PAUSE_MIN_MS, now - details.changedAt);
+  details.dueAt = performance.now() + Math.min(pause, DETAILS_PAUSE_MAX_MS);
 }
 
 const keys = {
@@ -296,6 +385,8 @@ const keys = {
   // The `id` of the key whose whole value is visible.
   open: '',
   page: {keys: []},
+  // How often "Next page" was pressed since the last turn. Null once that turn's page has arrived.
+  presses: null,
   // The revision that `page` includes. Null if the page must be loaded again.
   revision: null,
   failedAt: -Infinity,
@@ -316,7 +407,7 @@ async function loadKeys() {
   keys.loading = loading;
   keys.revision = last.view?.revision;
 
-  const prefix = encodeURIComponent(at('prefix').value);
+  const prefix = typedPrefix('prefix');
   const signal = AbortSignal.any([loading.signal, AbortSignal.timeout(BROKEN_AFTER_MS)]);
   const page = await request(`/keys?${prefix}&${keys.starts.at(-1)}&${keys.open}`, {signal})
     .then(response => response.json())
@@ -325,6 +416,8 @@ async function loadKeys() {
 
   keys.loading = null;
   keys.page = page;
+  if (keys.presses && page.next) return turnTo(page.next, keys.presses - 1);
+  keys.presses = null;
   showKeys();
   if (page.error) {
     keys.revision = null;
@@ -357,18 +450,22 @@ function showKeys() {
   const {error, next} = keys.page;
   const failure = error && [withId('an error', row('', ['bad', error, {columns: 3}]))];
   show(at('records'), failure || rowsOr(keys.page.keys.flatMap(keyRows), 'No keys.'));
-  at('first').hidden = keys.starts.length < 3;
-  at('previous').hidden = keys.starts.length < 2;
-  at('next').hidden = !next;
+
+  // A button that was hidden or disabled would lose the focus, and another could take its spot.
+  const isFirst = keys.starts.length === 1;
+  if (next || !isFirst) at('pages').hidden = false;
+  at('first').ariaDisabled = isFirst;
+  at('previous').ariaDisabled = isFirst;
+  at('next').ariaDisabled = !next;
+  at('page').textContent = `Page ${keys.starts.length}`;
 }
 
-// Shows the page that starts after this key, from its top.
-function turnTo(start) {
+// Shows the page that starts after this key, from its top, or the one `presses` pages further.
+function turnTo(start, presses = 0) {
   const position = keys.starts.indexOf(start);
   keys.starts = position < 0 ? [...keys.starts, start] : keys.starts.slice(0, position + 1);
+  keys.presses = presses;
   at('key-list').scrollTop = 0;
-  // The rows stay until the response arrives, but the page that follows them is the wrong one.
-  keys.page.next = null;
   showKeys();
   loadKeys();
 }
@@ -376,7 +473,11 @@ function turnTo(start) {
 at('prefix').addEventListener('input', () => turnTo(''));
 at('first').addEventListener('click', () => turnTo(''));
 at('previous').addEventListener('click', () => turnTo(keys.starts.at(-2) ?? ''));
-at('next').addEventListener('click', () => turnTo(keys.page.next));
+at('next').addEventListener('click', () => {
+  // Until a page has arrived, nobody knows where the next one starts.
+  if (keys.presses !== null) keys.presses += 1;
+  else if (keys.page.next) turnTo(keys.page.next);
+});
 
 // Only the key opens and closes its value, so that the value can be selected.
 at('records').addEventListener('click', event => {

@@ -23,8 +23,9 @@ use http::header::{AUTHORIZATION, HOST};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::channel::Channel;
 use hyper::body::{Frame, Incoming};
+use percent_encoding::percent_decode_str;
 use quorumd_base::lock;
-use quorumd_client::{Client, StatusAnswer};
+use quorumd_client::{Client, Error, StatusAnswer};
 use quorumd_supervisor::exit::Failure;
 use quorumd_support::os::{make_stdout_private, random_bytes};
 use quorumd_support::terminal::print_note;
@@ -34,7 +35,7 @@ use tokio::sync::watch;
 
 use super::key_browser::read_page;
 use super::overview::Overview;
-use super::overview_reader::OverviewReader;
+use super::overview_reader::{OverviewReader, find_queues};
 use crate::commands::cluster::problem_codes;
 use crate::commands::node::free_space;
 use crate::http_server::serve;
@@ -149,7 +150,11 @@ impl Server {
         match request.uri().path() {
             "/overviews" => self.overviews(),
             "/members" => self.members().await,
-            "/keys" => self.keys(query).await,
+            "/keys" => json_or_refusal(read_page(&self.client, query).await),
+            "/queues" => {
+                let prefix: Vec<u8> = percent_decode_str(query).collect();
+                json_or_refusal(find_queues(&self.client, &prefix).await)
+            }
             _ => refusal(StatusCode::NOT_FOUND, "there is nothing here"),
         }
     }
@@ -199,12 +204,12 @@ impl Server {
         let answer = serde_json::json!({ "members": members, "note": note });
         response(StatusCode::OK, "application/json", json_line(&answer))
     }
+}
 
-    async fn keys(&self, query: &str) -> Response<Channel<Bytes>> {
-        match read_page(&self.client, query).await {
-            Ok(page) => response(StatusCode::OK, "application/json", json_line(&page)),
-            Err(error) => refusal(StatusCode::BAD_GATEWAY, &error.to_string()),
-        }
+fn json_or_refusal(result: Result<impl Serialize, Error>) -> Response<Channel<Bytes>> {
+    match result {
+        Ok(value) => response(StatusCode::OK, "application/json", json_line(&value)),
+        Err(error) => refusal(StatusCode::BAD_GATEWAY, &error.to_string()),
     }
 }
 

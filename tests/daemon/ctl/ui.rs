@@ -1,7 +1,8 @@
 //! Tests the live views: who can read the page of `quorumctl ui`, and what `quorumctl top` shows on
-//! a terminal. `ui/page.rs` tests the page in a browser.
+//! a terminal. `ui/` tests the page in a browser.
 
 mod browser;
+mod controls;
 mod page;
 
 use std::io::{BufRead, BufReader, Write};
@@ -111,6 +112,7 @@ fn only_the_browser_that_opened_the_link_can_read() {
         ("OPTIONS /key", vec![host], 405),
         ("GET /keys?", vec![host, authorization], 403),
         ("GET /overviews", vec![host], 403),
+        ("GET /queues?a", vec![host], 403),
     ] {
         assert_eq!(ui.ask(line, &headers).status, status, "{line} {headers:?}");
     }
@@ -290,6 +292,22 @@ fn top_shows_values_only_on_request() {
         let printed = quorumctl(cluster.socket(0)).args(arguments).output().unwrap();
         assert!(String::from_utf8(printed.stdout).unwrap().contains("leader-hunter2"));
     }
+}
+
+#[test]
+fn top_shows_changed_keys_after_its_daemon_has_restarted() {
+    if !has(&["script"]) {
+        return;
+    }
+    let mut cluster = one_node();
+    let mut top = Top::start(&cluster);
+    until_watching(&cluster, || top.next_screen());
+
+    cluster.nodes[0].kill();
+    top.until_shown("no answer");
+    cluster.restart_node(0);
+    cluster.nodes[0].put("later", "").expect(201);
+    top.until_shown("key later");
 }
 
 /// Reads a stream until a line contains `wanted`.

@@ -135,6 +135,14 @@ impl Browser {
         self.call("Input.insertText", json!({"text": text}));
     }
 
+    /// Presses Enter on the element that has the focus.
+    pub fn press_enter(&mut self) {
+        for kind in ["keyDown", "keyUp"] {
+            let event = json!({"type": kind, "key": "Enter", "text": "\r"});
+            self.call("Input.dispatchKeyEvent", event);
+        }
+    }
+
     /// Drags the mouse along the first line of an element, and returns the selected text.
     pub fn drag_over(&mut self, element: &str) -> String {
         let corner = self

@@ -26,7 +26,7 @@ fn request_lock(cluster: &Cluster, node: usize, body: Value, state: &str) -> Buf
 }
 
 /// Starts `quorumctl ui` on a node, and waits until its page is live.
-fn open_page(browser: &mut Browser, cluster: &Cluster, node: usize) -> Ui {
+pub fn open_page(browser: &mut Browser, cluster: &Cluster, node: usize) -> Ui {
     let ui = Ui::start(&mut quorumctl(cluster.socket(node)));
     browser.open(&ui.link());
     browser.until_shown("#live", "live");
@@ -301,6 +301,62 @@ fn keys_return_with_the_daemon() {
 
 #[test]
 #[ignore = "slow"]
+fn changed_keys_are_listed_after_the_daemon_has_restarted() {
+    let Some(mut browser) = Browser::start() else { return };
+    let mut cluster = one_node();
+    let _ui = open_page(&mut browser, &cluster, 0);
+    until_watching(&cluster, || browser.text("#keys-events"));
+
+    cluster.nodes[0].kill();
+    browser.until_shown("#live", "disconnected");
+    cluster.restart_node(0);
+    cluster.nodes[0].put("later", "").expect(201);
+    browser.until_shown("#keys-events", "key later");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_cards_agree_with_the_header_when_a_majority_returns() {
+    let Some(mut browser) = Browser::start() else { return };
+    let mut cluster = Cluster::start();
+    let _ui = open_page(&mut browser, &cluster, 0);
+    cluster.nodes[1].kill();
+    cluster.nodes[2].kill();
+    browser.until_shown(".member", "no leader");
+
+    cluster.restart_node(1);
+    cluster.restart_node(2);
+    let both = "['#leader', '.member'].map(it => document.querySelector(it).innerText).join()";
+    let shown = wait_until("the header names a leader", || {
+        browser.run(both).as_str().filter(|it| it.starts_with("led by")).map(str::to_owned)
+    });
+    assert!(!shown.contains("no leader"), "{shown}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_phone_shows_when_failed_jobs_ran_below_a_short_banner() {
+    const BANNERS: &str = "['#outdated', '#problems']
+        .map(it => document.querySelector(it).offsetHeight).reduce((a, b) => a + b) / innerHeight";
+    const TIMES: &str = r"document.querySelector('#services').innerText.match(/T\d\d:/g)?.length";
+    let Some(mut browser) = Browser::start() else { return };
+    let cluster = one_node();
+    for number in 1..=12 {
+        let mut once = quorumctl(cluster.socket(0));
+        once.args(["once", &format!("nightly-export-{number}"), "--every", "1d", "--"]);
+        once.args(["sh", "-c", &format!("exit {number}")]).output().unwrap();
+    }
+    let _ui = open_page(&mut browser, &cluster, 0);
+    let size = json!({"width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": true});
+    browser.call("Emulation.setDeviceMetricsOverride", size);
+
+    wait_until("each job has a time", || (browser.run(TIMES) == 12).then_some(()));
+    let share = browser.run(BANNERS).as_f64().unwrap();
+    assert!(share < 1.0 / 3.0, "the banners cover {share} of the screen");
+}
+
+#[test]
+#[ignore = "slow"]
 fn an_open_value_is_whole_and_can_be_selected() {
     let Some(mut browser) = Browser::start() else { return };
     let cluster = one_node();
@@ -422,11 +478,7 @@ fn paging_returns_to_the_top_and_can_go_back() {
         browser.until_shown("#records .key", first_key);
         assert_eq!(browser.run(&format!("{LIST}.scrollTop")), 0, "after {button}");
     }
-    assert_eq!(browser.text("nav").trim(), "Next page");
-
-    // Until a page has arrived, nobody knows where the next one starts.
-    let twice = "{ const it = document.querySelector('#next'); it.click(); it.hidden }";
-    assert_eq!(browser.run(twice), true);
+    assert_eq!(browser.text("nav [aria-disabled=false]"), "Next page");
 }
 
 #[test]
