@@ -162,22 +162,6 @@ fn learners_restore_configurations_from_differences() {
     panic!("too few differences were sent: {total}");
 }
 
-/// In this run, a member acknowledges an old append while its snapshot is on the way.
-#[test]
-fn a_late_acknowledgement_keeps_the_log_after_a_snapshot() {
-    if let Err(failure) = many::run_plan(&run::Plan::leaning(Lean::Steps, 390)) {
-        many::fail(failure);
-    }
-}
-
-/// In this run, another jump reaches a restarted leader before its own rise is in the log.
-#[test]
-fn the_rise_of_a_leader_precedes_all_other_commands() {
-    if let Err(failure) = many::run_plan(&run::Plan::leaning(Lean::Rollbacks, 973_144_781_483)) {
-        many::fail(failure);
-    }
-}
-
 /// Too few of the fixed seeds have this lean to exercise the supervisor.
 #[test]
 fn supervisors_start_work() {

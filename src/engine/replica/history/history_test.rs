@@ -3,10 +3,11 @@
 use quorumd_base::{Boot, Epoch, Index, NodeId, Revision, Rng, Span, WallMillis};
 use quorumd_testkit::caught_by;
 
+use super::epoch::NewEpoch;
 use crate::raft::HardState;
 use crate::replica::tests::cluster::{Cluster, blank_log, hello, lock, put};
 use crate::replica::{Event, Options, Recovery, Replica, RequestError, UnavailableReason};
-use crate::state::{Operation, Outcome, QueueKind, QueueName};
+use crate::state::{EpochStart, Operation, Outcome, QueueKind, QueueName};
 use crate::storage::RecoveredLog;
 use crate::wire::{DigestReport, FORMAT, Genesis, HelloAnswer, PeerMessage};
 
@@ -548,6 +549,34 @@ impl Cluster {
         self.write(node, "k", "new");
         let revision = self.replicas[&node].view().machine.revision().get();
         assert!((revision_at(SOON)..revision_at(SOON + 60_000)).contains(&revision), "{revision}");
+    }
+}
+
+/// A leader that took another jump for its own rise would give the write a lost revision.
+#[test]
+fn the_rise_of_a_leader_precedes_all_other_commands() {
+    let mut cluster = settled();
+    // With slow disks, the new leader takes a while to apply its first entry, and so to decide.
+    cluster.slow.extend(ALL.map(|node| (node, Span::from_millis(20))));
+    cluster.restart_with(&ALL, &following_clock());
+    let leader = (0..2_000).find_map(|_| {
+        cluster.advance(Span::from_millis(5));
+        cluster.leader()
+    });
+    let leader = leader.expect("ten seconds are enough to elect");
+
+    let start = EpochStart::draw(WallMillis(THEN), 1);
+    cluster.submit(leader, Operation::Jump { start, has_lost_writes: false }, SECOND.times(5));
+    let write = cluster.submit(leader, put("k", "new"), SECOND.times(5));
+    cluster.settle();
+    let replica = &cluster.replicas[&leader];
+    assert_eq!(replica.new_epoch, NewEpoch::Undecided);
+    assert!(replica.admission.accepted().len() >= 2, "both are accepted before the rise");
+
+    cluster.advance(SECOND.times(5));
+    match cluster.answer(leader, write) {
+        Some(Ok(Outcome::Put { revision, .. })) => assert!(revision.get() > revision_at(SOON)),
+        other => panic!("{other:?}"),
     }
 }
 

@@ -427,11 +427,8 @@ fn collect(cluster: &Cluster, node: NodeId, log: &mut Vec<Entry>) {
     }
 }
 
-/// The leader starts a snapshot for a member that lags, but then the member receives the missing
-/// entries after all. Found by the simulator: the older snapshot replaced the newer state, the
-/// process ended, and in the worst case it never started again.
-#[test]
-fn snapshot_older_than_the_log_is_discarded() {
+/// Returns a cluster whose partitioned follower needs a snapshot, and the entries that it lacks.
+fn with_missing_entries() -> (Cluster, NodeId, NodeId, Vec<Entry>) {
     let (mut cluster, leader, behind) = with_one_cut_off();
     let mut log = Vec::new();
     for first in (100..250).step_by(5) {
@@ -440,6 +437,68 @@ fn snapshot_older_than_the_log_is_discarded() {
         cluster.advance(Span::from_millis(200));
     }
     collect(&cluster, leader, &mut log);
+    log.retain(|entry| entry.index > cluster.replicas[&behind].raft().last_index());
+    (cluster, leader, behind, log)
+}
+
+/// Delivers committed entries, as an append that was long delayed.
+fn deliver_late(cluster: &mut Cluster, from: NodeId, to: NodeId, entries: Vec<Entry>) {
+    let raft = cluster.replicas[&to].raft();
+    let (term, prev_index) = (raft.term(), raft.last_index());
+    let prev_term = raft.term_at(prev_index).expect("the last entry has a term");
+    let commit = entries[entries.len() - 1].index;
+    let body = Body::AppendRequest { prev_index, prev_term, entries, commit };
+    let message = PeerMessage::Raft(Message { from, to, term, body });
+    cluster.event(to, Event::PeerMessage { from, message });
+    cluster.settle();
+}
+
+/// The acknowledgement makes the core forget a transfer that goes on. If the log were then cut past
+/// the snapshot, the member would need a second one.
+#[test]
+fn a_late_acknowledgement_keeps_the_log_after_a_snapshot() {
+    let (mut cluster, leader, behind, mut missing) = with_missing_entries();
+    let first_index = |cluster: &Cluster| cluster.replicas[&leader].raft().first_index();
+    let waits_for_snapshot = |cluster: &Cluster| {
+        let progress = cluster.replicas[&leader].raft().progress(behind);
+        progress.expect("it is a member").state == ProgressState::Snapshot
+    };
+    cluster.hold_jobs = true;
+    cluster.heal();
+    cluster.advance(SECOND);
+    assert!(waits_for_snapshot(&cluster) && !cluster.held_jobs.is_empty());
+
+    // The member reaches the start of the log, and falls behind again while the snapshot opens.
+    cluster.cut.insert((leader, behind));
+    missing.retain(|entry| entry.index < first_index(&cluster));
+    deliver_late(&mut cluster, leader, behind, missing);
+    cluster.isolate(behind);
+    cluster.advance(SECOND.times(3));
+    write_past(&mut cluster, leader);
+    let snapshot = cluster.replicas[&leader].status().saved;
+    cluster.release_jobs();
+    assert!(!waits_for_snapshot(&cluster), "the core has forgotten the transfer");
+    assert_eq!(snapshots(&cluster, leader).len(), 1, "the transfer goes on");
+
+    cluster.hold_jobs = true;
+    cluster.heal();
+    cluster.advance(SECOND);
+    assert!(waits_for_snapshot(&cluster));
+    write_past(&mut cluster, leader);
+    assert!(first_index(&cluster) <= snapshot.next(), "the log is cut past {snapshot}");
+
+    cluster.release_jobs();
+    cluster.advance(Span::from_secs(5));
+    assert!(installs(&cluster, behind));
+    same_state(&cluster);
+}
+
+/// The leader starts a snapshot for a member that lags, but then the member receives the missing
+/// entries after all. Found by the simulator: the older snapshot replaced the newer state, the
+/// process ended, and in the worst case it never started again.
+#[test]
+fn snapshot_older_than_the_log_is_discarded() {
+    let (mut cluster, leader, behind, missing) = with_missing_entries();
     cluster.hold_jobs = true;
     cluster.heal();
     let is_reading = |cluster: &Cluster| {
@@ -454,16 +513,7 @@ fn snapshot_older_than_the_log_is_discarded() {
         cluster.hold_jobs = true;
     }
     assert!(is_reading(&cluster), "the member has accepted the offer");
-    let raft = cluster.replicas[&behind].raft();
-    let (status, prev_index) = (raft.status(), raft.last_index());
-    let prev_term = raft.term_at(prev_index).expect("the last entry has a term");
-    log.retain(|entry| entry.index > prev_index);
-    let (entries, commit) = (log.clone(), log[log.len() - 1].index);
-    let body = Body::AppendRequest { prev_index, prev_term, entries, commit };
-    let message = Message { from: leader, to: behind, term: status.term, body };
-    let message = PeerMessage::Raft(message);
-    cluster.event(behind, Event::PeerMessage { from: leader, message });
-    cluster.settle();
+    deliver_late(&mut cluster, leader, behind, missing);
     cluster.release_jobs();
     cluster.advance(Span::from_secs(5));
     assert!(!installs(&cluster, behind), "the member's own state is newer");
