@@ -108,7 +108,8 @@ impl Holders {
 }
 
 /// Restarts all voters of a cluster made with `init`, beside a learner that keeps running.
-fn restart_and_roll_back(voters: usize, restarts: usize) {
+/// `state/rise.rs` tests what thousands of rises leave behind.
+fn restart_and_roll_back(voters: usize) {
     let mut hosts = Hosts::init(&[]);
     for number in 2..=voters {
         hosts.join_new_host(&format!("web{number}"), true);
@@ -133,7 +134,7 @@ fn restart_and_roll_back(voters: usize, restarts: usize) {
     });
 
     let mut last = first;
-    for round in 0..restarts {
+    for round in 0..3 {
         nodes[..voters].iter_mut().for_each(Node::kill);
         start(&mut nodes[..voters]);
         let (revision, epoch) = version(&nodes[0]);
@@ -175,19 +176,13 @@ fn restart_and_roll_back(voters: usize, restarts: usize) {
 
 #[test]
 fn restarts_disturb_nobody_and_a_rollback_repeats_no_token() {
-    restart_and_roll_back(1, 3);
+    restart_and_roll_back(1);
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_hundred_restarts_of_one_voter_disturb_nobody() {
-    restart_and_roll_back(1, 100);
-}
-
-#[test]
-#[ignore = "long: a hundred elections"]
-fn long_a_hundred_restarts_of_three_voters_disturb_nobody() {
-    restart_and_roll_back(3, 100);
+fn restarts_of_three_voters_disturb_nobody_and_a_rollback_repeats_no_token() {
+    restart_and_roll_back(3);
 }
 
 #[test]
