@@ -10,7 +10,6 @@ use quorumd::engine::state::{RestoreError, Row, RowChange, RowKey, StateMachine}
 use quorumd::engine::storage::{Identity, RaftStore, StateStore};
 use quorumd::engine::wire::decode_stamped;
 
-use crate::ctl::cli::expect_success;
 use crate::support::harness::{Cluster, quorumctl, wait_until};
 use crate::support::http::get;
 
@@ -100,8 +99,7 @@ fn diverged_leader_does_not_outvote_the_right_voter_by_a_snapshot() {
     cluster.restart_node(wrong);
     // The writes come first, because they can cause an election on a busy host.
     crate::cluster::snapshot::write_past_log(&cluster, wrong, 0..300, "meanwhile");
-    let transfer = ["members", "transfer-leader", &cluster.nodes[wrong].name];
-    expect_success(cluster.socket(wrong), &transfer);
+    let term = cluster.transfer_leader(wrong);
     cluster.run(behind);
     let installed =
         |cluster: &Cluster| cluster.nodes[behind].log().contains("from the leader was installed");
@@ -109,7 +107,11 @@ fn diverged_leader_does_not_outvote_the_right_voter_by_a_snapshot() {
         let is_refused = cluster.nodes[wrong].log().contains("this member gets no snapshot");
         (is_refused || installed(&cluster)).then_some(())
     });
-    assert!(!installed(&cluster), "the wrong state has spread");
+    // After an election, the snapshot may be the right voter's. Its value is checked below.
+    assert!(
+        !installed(&cluster) || cluster.nodes[right].term() > term,
+        "the wrong state has spread"
+    );
 
     // The only other voter is dead now, so nobody can confirm the right state.
     cluster.nodes[wrong].kill();

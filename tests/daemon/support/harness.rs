@@ -380,6 +380,16 @@ impl Cluster {
         self.agreed_leader(&[0, 1, 2])
     }
 
+    /// Makes a node the leader, and returns its term. A busy machine can end that term at any time.
+    #[track_caller]
+    pub fn transfer_leader(&self, node: usize) -> u64 {
+        let node = &self.nodes[node];
+        let line = format!("members transfer-leader {}", node.name);
+        let said = expect_ctl(&node.admin_socket(), 0, &line);
+        let term = said.split_once("(term ").and_then(|(_, rest)| rest.split_once(')'));
+        term.unwrap_or_else(|| panic!("no term in {said:?}")).0.parse().unwrap()
+    }
+
     /// Returns the other two nodes of a cluster of three.
     pub fn others(&self, node: usize) -> [usize; 2] {
         [(node + 1) % 3, (node + 2) % 3]
@@ -556,6 +566,11 @@ impl Node {
     /// Returns the socket for an operator's requests, which no agent offers.
     pub fn admin_socket(&self) -> PathBuf {
         if self.agent.is_some() { self.home.join("s") } else { self.socket.clone() }
+    }
+
+    /// Returns the node's Raft term.
+    pub fn term(&self) -> u64 {
+        self.status().expect("the node responds")["term"].as_u64().unwrap()
     }
 
     /// Returns the value of a metric without labels.

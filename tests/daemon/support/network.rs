@@ -12,6 +12,7 @@ use std::process::Command;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::spawn;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::set_socket_reuseaddr;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
 
@@ -170,12 +171,19 @@ impl Shared {
     fn dialer(&self, dialed: &TcpStream) -> Option<usize> {
         let (from, to) = (dialed.peer_addr().ok()?.port(), dialed.local_addr().ok()?.port());
         wait_until("the dialer is known", || {
-            let Some(inode) = inode_of(from, to) else { return Some(None) };
+            // The table can skip a row while others change, so only the socket shows an end.
+            let Some(inode) = inode_of(from, to) else { return has_ended(dialed).then_some(None) };
             let pids = self.lock().pids.clone();
             let owns = |pid: &Option<u32>| pid.is_some_and(|pid| has_socket(pid, &inode));
             pids.iter().position(owns).map(Some).or(self.lock().ended.then_some(None))
         })
     }
+}
+
+/// Returns true if the other end has closed or reset a connection, even with unread bytes.
+fn has_ended(connection: &TcpStream) -> bool {
+    let mut polled = [PollFd::new(connection, PollFlags::RDHUP)];
+    poll(&mut polled, Some(&Timespec { tv_sec: 0, tv_nsec: 0 })).is_ok_and(|ready| ready > 0)
 }
 
 /// Returns the inode of the socket that is connected from one loopback port to another (proc(5)).
@@ -217,4 +225,16 @@ fn dialers_with_the_same_port_are_told_apart() {
 
     let accepted = listeners.map(|listener| listener.accept().unwrap().0);
     assert_eq!(accepted.each_ref().map(|it| network.shared.dialer(it)), [Some(0), Some(1)]);
+}
+
+#[test]
+fn a_connection_ends_only_when_its_dialer_closes_it() {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let mut dialer = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let (accepted, _) = listener.accept().unwrap();
+    dialer.write_all(b"hello").unwrap();
+    assert!(!has_ended(&accepted));
+
+    drop(dialer);
+    wait_until("the end is noticed", || has_ended(&accepted).then_some(()));
 }
