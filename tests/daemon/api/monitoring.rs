@@ -9,7 +9,7 @@ use crate::ctl::cli::expect_success;
 use crate::support::harness::{
     Cluster, Options, Port, Process, has, program, repository, test_directory, wait_until,
 };
-use crate::support::http::{Stream, ask, get, put};
+use crate::support::http::{LONG_LEASE, Stream, ask, get, put};
 
 /// Starts a cluster whose nodes serve their metrics on these ports.
 fn cluster_with_metrics(options: &Options) -> (Cluster, Vec<Port>) {
@@ -77,7 +77,7 @@ fn promtool_accepts_the_metrics_and_openmetrics_is_sent_on_request() {
     }
     let cluster = Cluster::start();
     let socket = cluster.socket(cluster.leader());
-    Stream::open(socket, "POST /v1/locks/l", &[], b"{}").until("state", "held");
+    Stream::open(socket, "POST /v1/locks/l", &[], LONG_LEASE).until("state", "held");
     put(socket, "/v1/reports/job/a%22b%5C", r#"{"state": "unfit", "since_ms": 1}"#).expect(200);
     let scrape = |accept: &str| ask(socket, "GET /metrics", &[("Accept", accept)], b"").expect(200);
 
@@ -226,7 +226,7 @@ fn prometheus_reads_the_examples() {
         wait_until(&format!("the query {query:?} returns data"), || {
             // A rate needs two samples that differ.
             cluster.nodes[leader].put("k", "v");
-            Stream::open(&socket, "POST /v1/locks/l", &[], b"{}").until("state", "held");
+            Stream::open(&socket, "POST /v1/locks/l", &[], LONG_LEASE).until("state", "held");
             let found = prometheus.ask("query", &[&format!("query={query}")])?;
             let results = found["result"].as_array()?;
             let has_value = |it: &Value| it["value"][1].as_str().is_some_and(|it| it != "NaN");

@@ -16,15 +16,16 @@ fn names(value: &Value) -> BTreeSet<&str> {
 #[test]
 fn status_contains_all_documented_fields() {
     let cluster = Cluster::start();
-    let leader = cluster.leader();
-    let written = put(cluster.socket(leader), "/v1/kv/a", "1").expect(201).json();
+    let written = put(cluster.socket(0), "/v1/kv/a", "1").expect(201).json();
     cluster.until_states_agree();
     for (number, node) in cluster.nodes.iter().enumerate() {
         // Two followers can be ready before they are connected to each other.
-        let status = wait_until("all peers are connected", || {
-            let status = node.status()?;
+        let (status, leader) = wait_until("all peers are connected, and agree on a leader", || {
+            let term = node.term();
+            let leader = cluster.leader();
+            let status = node.status().filter(|it| it["term"] == term && it["ready"] == true)?;
             let is_connected = status["links"].as_array()?.iter().all(|it| it["connected"] == true);
-            is_connected.then_some(status)
+            is_connected.then_some((status, leader))
         });
         let promised = [
             "node",

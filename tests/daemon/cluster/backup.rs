@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::support::harness::{
     Cluster, Options, Process, has, program, quorumctl, test_directory, wait_until,
 };
-use crate::support::http::{Stream, ask, get, put, read_answer};
+use crate::support::http::{LONG_LEASE, Stream, ask, get, put, read_answer};
 
 /// Runs `quorumctl backup`. Returns its exit status, its output and its errors.
 fn backup(socket: &Path, arguments: &[&str]) -> (Option<i32>, String, String) {
@@ -119,7 +119,7 @@ fn restore_replaces_all_keys_and_disturbs_no_lock() {
     let file = file.to_str().unwrap();
     put(one, "/v1/kv/app/color", "blue").expect(201);
     let epoch = put(one, "/v1/kv/limit", "10").expect(201).number("quorumd-epoch");
-    let holder = Stream::open(one, "POST /v1/locks/deploy", &[], b"{}");
+    let holder = Stream::open(one, "POST /v1/locks/deploy", &[], LONG_LEASE);
     let held = holder.until("state", "held").1;
     let lease = held["lease"].as_str().unwrap();
     put(one, &format!("/v1/kv/host?lease={lease}"), "n1").expect(201);
@@ -130,7 +130,7 @@ fn restore_replaces_all_keys_and_disturbs_no_lock() {
     put(one, "/v1/kv/app/color", "red").expect(200);
     put(one, "/v1/kv/later", "x").expect(201);
     ask(one, "DELETE /v1/kv/limit", &[], b"").expect(200);
-    let candidate = Stream::open(one, "POST /v1/elections/web", &[], b"{}");
+    let candidate = Stream::open(one, "POST /v1/elections/web", &[], LONG_LEASE);
     candidate.until("state", "leader");
     let leaders = Stream::open(three, "GET /v1/elections/web?watch=true", &[], b"");
     let leader = leaders.next();

@@ -12,7 +12,9 @@ use rustix::process::Signal;
 use crate::support::harness::{
     Cluster, Options, Process, quorumctl, test_directory, wait_for, wait_until,
 };
-use crate::support::http::{STREAM, Stream, get, post, put, read_answer, request, send};
+use crate::support::http::{
+    LONG_LEASE, STREAM, Stream, get, post, put, read_answer, request, send,
+};
 use crate::support::workload::Load;
 
 /// A writer that measures how long its writes take.
@@ -274,5 +276,5 @@ fn stopped_leader_leaves_no_waiter_in_the_way() {
     waiter.until("state", "waiting");
     assert_eq!(cluster.nodes[node].stop().code(), Some(0));
     drop(holder);
-    Stream::open(&other, "POST /v1/locks/x", &[], b"{}").until("state", "held");
+    Stream::open(&other, "POST /v1/locks/x", &[], LONG_LEASE).until("state", "held");
 }

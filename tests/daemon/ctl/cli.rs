@@ -10,9 +10,11 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::setup::join::messages::on_terminal;
-use crate::support::harness::{Cluster, Options, Process, quorumctl, signal, test_directory};
+use crate::support::harness::{
+    Cluster, LONG_TTL, Options, Process, quorumctl, signal, test_directory,
+};
 use crate::support::harness::{ctl, has, wait_for, wait_until};
-use crate::support::http::{STREAM, Stream, get, post, put};
+use crate::support::http::{LONG_LEASE, STREAM, Stream, get, post, put};
 
 /// Runs a command until it ends. Returns its exit status, its output and its errors.
 pub fn run(command: &mut Command) -> (Option<i32>, String, String) {
@@ -129,13 +131,15 @@ fn lock_runs_a_command_and_returns_its_status() {
     let view = get(two, "/v1/locks/l").json();
     assert_eq!(view["holders"], Value::Array(Vec::new()), "the lock was released each time");
 
-    let holder = Stream::open(one, "POST /v1/locks/l", &[], b"{}");
+    let holder = Stream::open(one, "POST /v1/locks/l", &[], LONG_LEASE);
     holder.until("state", "held");
     expect_failure(two, &["lock", "l", "--wait", "0s", "--", "true"], 4);
     let mark = cluster.directory.path().join("ran");
     let touch = mark.to_str().unwrap();
     let mut waiter = Process::spawn(
-        quorumctl(two).args(["lock", "l", "--", "touch", touch]).stderr(Stdio::null()),
+        quorumctl(two)
+            .args(["lock", "l", "--ttl", LONG_TTL, "--", "touch", touch])
+            .stderr(Stdio::null()),
     );
     wait_until("the second caller waits", || {
         let view = get(one, "/v1/locks/l").json();
@@ -190,7 +194,7 @@ fn check_command_stops_before_the_next_holder(leave: impl FnOnce(&mut Cluster, u
         Some(text.lines().map(|pid| pid.parse().unwrap()).collect())
     });
     assert_eq!(pids.len(), 2);
-    let waiter = Stream::open(cluster.socket(next), "POST /v1/locks/l", STREAM, b"{}");
+    let waiter = Stream::open(cluster.socket(next), "POST /v1/locks/l", STREAM, LONG_LEASE);
     waiter.until("state", "waiting");
     leave(&mut cluster, away);
     waiter.until("state", "held");
@@ -257,7 +261,7 @@ fn killed_quorumctl_releases_its_lock_at_once() {
     wait_until("the command holds the lock", || {
         get(cluster.socket(1), "/v1/locks/l").json()["holders"][0].is_object().then_some(())
     });
-    let waiter = Stream::open(cluster.socket(1), "POST /v1/locks/l", STREAM, b"{}");
+    let waiter = Stream::open(cluster.socket(1), "POST /v1/locks/l", STREAM, LONG_LEASE);
     waiter.until("state", "waiting");
     let killed = Instant::now();
     drop(holder);
@@ -271,14 +275,14 @@ fn an_election_has_one_leader_and_observers() {
     let (one, two, three) = (cluster.socket(0), cluster.socket(1), cluster.socket(2));
     let mut first = Process::spawn(
         quorumctl(one)
-            .args(["elect", "e", "--value", "one", "--", "sleep", "infinity"])
+            .args(["elect", "e", "--ttl", LONG_TTL, "--value", "one", "--", "sleep", "infinity"])
             .stderr(Stdio::null()),
     );
     let leads = || get(three, "/v1/elections/e").json()["leader"]["value"].clone();
     wait_until("the first candidate leads", || (leads() == "one").then_some(()));
     let script = "echo leading $QUORUMD_TOKEN";
     let second = quorumctl(two)
-        .args(["elect", "e", "--value", "two", "--", "sh", "-c", script])
+        .args(["elect", "e", "--ttl", LONG_TTL, "--value", "two", "--", "sh", "-c", script])
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()

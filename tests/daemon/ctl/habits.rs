@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::ctl::cli::{expect_failure, expect_success, run};
 use crate::support::harness::{Cluster, Options, Process, has, quorumctl, wait_until};
-use crate::support::http::{Stream, ask};
+use crate::support::http::{LONG_LEASE, Stream, ask};
 
 #[test]
 fn commands_of_other_tools_work() {
@@ -18,7 +18,7 @@ fn commands_of_other_tools_work() {
     let typed = |line| expect_success(socket, &words(line));
     assert_eq!(typed("lock job --wait 30 echo a --wait -o json"), "a --wait -o json\n");
     assert_eq!(expect_success(socket, &["lock", "-n", "job", "-c", "echo a | tr a b"]), "b\n");
-    let holder = Stream::open(socket, "POST /v1/locks/job", &[], b"");
+    let holder = Stream::open(socket, "POST /v1/locks/job", &[], LONG_LEASE);
     holder.until("state", "held");
     expect_failure(socket, &words("lock -w 0.1 job true"), 4);
 

@@ -8,7 +8,7 @@ use rustix::process::Signal;
 
 use crate::ctl::cli::expect_success;
 use crate::support::harness::{Cluster, Options, Process, has, quorumctl, wait_for, wait_until};
-use crate::support::http::{STREAM, Stream, get, post};
+use crate::support::http::{LONG_LEASE, STREAM, Stream, get, post};
 
 const LOCK: &str = "POST /v1/locks/l";
 
@@ -68,7 +68,7 @@ fn lock_is_released_when_its_holder_is_killed() {
             let view = get(cluster.socket(node), "/v1/locks/l").json();
             (view["holders"][0]["pid"] == holder.0.id()).then_some(view)
         });
-        let waiter = Stream::open(cluster.socket((node + 1) % 3), LOCK, STREAM, b"{}");
+        let waiter = Stream::open(cluster.socket((node + 1) % 3), LOCK, STREAM, LONG_LEASE);
         let (_, waiting) = waiter.until("state", "waiting");
         assert_eq!(waiting["holders"][0]["token"], view["holders"][0]["token"]);
         let killed = Instant::now();
@@ -88,7 +88,7 @@ fn lock_of_a_killed_node_is_kept_until_its_lease_expires() {
     let next = cluster.others(away)[0];
     let holder = Stream::open(cluster.socket(away), LOCK, &[], br#"{"ttl":"2s"}"#);
     let (granted_at, held) = holder.until("state", "held");
-    let waiter = Stream::open(cluster.socket(next), LOCK, STREAM, b"{}");
+    let waiter = Stream::open(cluster.socket(next), LOCK, STREAM, LONG_LEASE);
     waiter.until("state", "waiting");
     cluster.nodes[away].kill();
     let (at, _) = waiter.until("state", "held");
@@ -110,7 +110,7 @@ fn stopping_daemon_waits_until_holders_close_their_connections() {
         let next = cluster.others(away)[0];
         let holder = Stream::open(cluster.socket(away), LOCK, &[], br#"{"ttl":"20s"}"#);
         holder.until("state", "held");
-        let waiter = Stream::open(cluster.socket(next), LOCK, STREAM, b"{}");
+        let waiter = Stream::open(cluster.socket(next), LOCK, STREAM, LONG_LEASE);
         waiter.until("state", "waiting");
         cluster.nodes[away].signal(Signal::TERM);
         let (_, lost) = holder.until("state", "lost");
@@ -152,7 +152,7 @@ fn closing_a_stream_does_not_release_a_lock_under_an_existing_lease() {
         held["token"].as_u64().unwrap()
     });
     assert_eq!(tokens[0], tokens[1], "both streams report the same place");
-    let waiter = Stream::open(cluster.socket(2), LOCK, &named, b"{}");
+    let waiter = Stream::open(cluster.socket(2), LOCK, &named, LONG_LEASE);
     waiter.until("state", "waiting");
     let release = format!("DELETE /v1/leases/{}", lease["lease"].as_str().unwrap());
     crate::support::http::try_ask(cluster.socket(0), &release, &[], b"").unwrap().expect(200);

@@ -6,7 +6,9 @@ use std::process::Stdio;
 use rustix::process::Signal;
 
 use crate::ctl::cli::run;
-use crate::support::harness::{Cluster, Options, Process, ctl, quorumctl, signal, wait_until};
+use crate::support::harness::{
+    Cluster, LONG_TTL, Options, Process, ctl, quorumctl, signal, wait_until,
+};
 use crate::support::http::{ask, post};
 
 fn single_node() -> Cluster {
@@ -32,7 +34,9 @@ fn a_name_that_nothing_obeys_is_refused() {
     assert!(quorumctl(socket).args(["lock", "free", "--", "true"]).status().unwrap().success());
     let lease = post(socket, "/v1/leases", r#"{"ttl": "1h"}"#).expect(201).json()["lease"].take();
     post(socket, "/v1/elections/plain", &format!(r#"{{"lease": {lease}}}"#)).expect(200);
-    let _holder = Process::spawn(quorumctl(socket).args(["lock", "held", "--", "sleep", "1d"]));
+    let _holder = Process::spawn(
+        quorumctl(socket).args(["lock", "held", "--ttl", LONG_TTL, "--", "sleep", "1d"]),
+    );
     wait_until("the lock is held", || {
         cluster.nodes[0].get("/v1/locks/held").json()["holders"][0]["token"].as_u64()
     });

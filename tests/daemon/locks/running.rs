@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, getsid};
 use crate::support::harness::{
     Cluster, Process, program, quorumctl, signal, test_directory, wait_for, wait_until,
 };
-use crate::support::http::{STREAM, Stream, ask, get};
+use crate::support::http::{LONG_LEASE, STREAM, Stream, ask, get};
 use crate::support::started::runs;
 
 /// Returns a shell script that writes its process id to the file `pid`, appends its token to the
@@ -63,7 +63,7 @@ fn command_of_a_killed_daemon_stops_before_the_next_holder() {
             .stderr(Stdio::null()),
     );
     let pid = pid_in(directory.path());
-    let waiter = Stream::open(cluster.socket(next), "POST /v1/locks/l", STREAM, b"{}");
+    let waiter = Stream::open(cluster.socket(next), "POST /v1/locks/l", STREAM, LONG_LEASE);
     waiter.until("state", "waiting");
     cluster.nodes[away].kill();
     waiter.until("state", "held");
@@ -130,7 +130,7 @@ fn restart_option_runs_an_ended_command_again() {
         Some(lines(&log)).filter(|lines| lines.len() >= 3)
     });
     assert!(tokens.is_sorted_by(|one, next| one < next), "{tokens:?}");
-    let other = Stream::open(cluster.socket(1), "POST /v1/locks/l", STREAM, b"{}");
+    let other = Stream::open(cluster.socket(1), "POST /v1/locks/l", STREAM, LONG_LEASE);
     other.until("state", "held");
     drop(other);
     signal(holder.0.id(), Signal::INT);
@@ -195,7 +195,7 @@ fn command_that_succeeds_in_time_under_a_stopped_quorumctl_is_not_lost() {
     command.args(["lock", "l", "--ttl", "5s", "--", "sh", "-c", &script(directory.path())]);
     let (mut holder, _) = spawn_with_stderr(command, directory.path());
     pid_in(directory.path());
-    let waiter = Stream::open(cluster.socket(1), "POST /v1/locks/l", STREAM, b"{}");
+    let waiter = Stream::open(cluster.socket(1), "POST /v1/locks/l", STREAM, LONG_LEASE);
     waiter.until("state", "waiting");
     signal(holder.0.id(), Signal::STOP);
     fs::write(directory.path().join("go"), "").unwrap();

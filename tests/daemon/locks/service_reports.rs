@@ -25,7 +25,7 @@ fn a_file_without_work_is_refused_and_its_host_is_no_candidate() {
         }
     }
 
-    let _supervisor = site.serve(0, "units: [a]\nttl: 1m");
+    let _supervisor = site.serve(0, "units: [a]");
     site.until("db", "running [n1] []");
     site.configure(0, "");
     until_doctor_notes(&site, "n1.yaml is missing or invalid");
@@ -34,18 +34,18 @@ fn a_file_without_work_is_refused_and_its_host_is_no_candidate() {
 #[test]
 fn a_rollout_is_reported_and_costs_one_move() {
     let site = Site::start();
-    let mut first = site.serve(0, "units: [a]\nttl: 1m");
+    let mut first = site.serve(0, "units: [a]");
     site.until("db", "running [n1] []");
-    site.configure(0, "units: [b]\nttl: 1m");
+    site.configure(0, "units: [b]");
     until_doctor_notes(&site, "n1: n1.yaml was edited");
 
-    let _second = site.serve(1, "units: [b]\nttl: 1m");
+    let _second = site.serve(1, "units: [b]");
     until_doctor_notes(&site, "differ in `units`: [a.service] on n1, but [b.service] on n2");
     site.until("db", "running [n1] [n2]");
 
     signal(first.0.id(), Signal::TERM);
     first.until_ended();
-    let _first = site.serve(0, "units: [b]\nttl: 1m");
+    let _first = site.serve(0, "units: [b]");
     assert_eq!(site.until("db", "running [n2] [n1]")["note"], Value::Null);
     assert_eq!(site.log(), "n1 +a, n1 -a, n2 +b, ");
 }

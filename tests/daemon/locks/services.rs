@@ -16,8 +16,8 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use crate::support::harness::{
-    Cluster, Process, has, in_namespaces, is_root, leave_to_root, program, released_quorumctl,
-    signal, wait_until,
+    Cluster, LONG_TTL, Process, has, in_namespaces, is_root, leave_to_root, program,
+    released_quorumctl, signal, wait_until,
 };
 
 /// A unit runs while the file `HOST.UNIT` exists. With the file `HOST.stuck`, nothing stops it.
@@ -67,7 +67,10 @@ impl Site {
         command
     }
 
+    /// Starts `quorumctl`. A command after `--` runs under [`LONG_TTL`], unless the line has a TTL.
     pub(super) fn spawn(&self, host: usize, line: &str) -> Process {
+        let ttl = if line.contains("--ttl") { String::new() } else { format!(" --ttl {LONG_TTL}") };
+        let line = line.replacen(" -- ", &format!("{ttl} -- "), 1);
         Process::spawn(self.command(host, &program("quorumctl")).args(line.split(' ')))
     }
 
@@ -85,7 +88,8 @@ impl Site {
     }
 
     /// Writes the file of the service `db`. `CHECK` is a check that prints and fails while the file
-    /// `HOST.sick` exists, with status 11 on n1, 12 on n2 and 13 on n3.
+    /// `HOST.sick` exists, with status 11 on n1, 12 on n2 and 13 on n3. Units run under
+    /// [`LONG_TTL`], unless the text has a TTL.
     pub(super) fn configure(&self, host: usize, text: &str) -> String {
         let name = &self.cluster.nodes[host].name;
         let sick = self.path(&format!("{name}.sick"));
@@ -96,7 +100,11 @@ impl Site {
             sick.display(),
             11 + host
         );
-        fs::write(self.path(&format!("{name}.yaml")), text.replace("CHECK", &check)).unwrap();
+        let mut file = text.replace("CHECK", &check);
+        if text.starts_with("units") && !text.contains("ttl:") {
+            file += &format!("\nttl: {LONG_TTL}");
+        }
+        fs::write(self.path(&format!("{name}.yaml")), file).unwrap();
         format!("service db --config {name}.yaml")
     }
 
@@ -166,14 +174,19 @@ fn a_failed_check_moves_all_units_and_an_outage_is_a_problem() {
     });
     assert!(found.contains("quorumctl services service/db"), "{found}");
     let node = &site.cluster.nodes[2];
-    assert_eq!(
-        (node.get("/readyz").status, &node.status().unwrap()["health"][0]),
-        (200, &Value::Null)
-    );
+    wait_until("the daemon itself is ready and healthy", || {
+        (node.get("/readyz").status == 200 && node.status()?["health"][0].is_null()).then_some(())
+    });
     assert!(site.expect(0, "status").starts_with("SERVICE "));
 
-    // The entry stays after a crash, until it is removed.
+    // The entry stays after a crash, until it is removed. A dead holder's lease is ended by hand.
     drop((first, second));
+    wait_until("no dead supervisor leads", || {
+        let election = node.get("/v1/elections/service/db").json();
+        let Some(token) = election["leader"]["token"].as_u64() else { return Some(()) };
+        site.run(2, &format!("elect service/db --resign {token} --now --yes"));
+        None
+    });
     site.until("db", "down [] [] down");
     let series = r#"quorumd_service_problem{kind="service",service="db",problem="down"} 1"#;
     assert!(node.get("/metrics").text().contains(series));
@@ -268,7 +281,7 @@ fn a_drain_waits_for_jobs_and_moves_services_and_leadership() {
     fs::write(site.path("job"), "until [ -e go ]; do sleep 0.05; done").unwrap();
     let mut job = site.spawn(0, "once report --every 1s -- sh job");
     site.until("report", "running [n1] []");
-    site.expect(0, "members transfer-leader n1");
+    let term = site.cluster.transfer_leader(0);
 
     assert!(site.expect(4, "drain n1 --wait 0s").contains("stays drained"));
     site.until("web", "running [n2] []");
@@ -276,7 +289,8 @@ fn a_drain_waits_for_jobs_and_moves_services_and_leadership() {
     fs::write(site.path("go"), "").unwrap();
     site.expect(0, "drain n1");
     assert!(job.until_ended().success());
-    assert_ne!(site.cluster.leader(), 0);
+    // The transfer takes one term. Only a further election can make n1 the leader again.
+    assert!(site.cluster.leader() != 0 || site.cluster.nodes[0].term() > term + 1);
     assert!(site.expect(4, "drain n2").contains("no other host"));
 
     site.cluster.nodes[0].stop();
@@ -324,12 +338,12 @@ fn a_reboot_waits_until_services_work_elsewhere_and_jobs_have_ended() {
 #[ignore = "slow"]
 fn a_reboot_waits_for_a_service_that_has_not_returned_from_a_failed_move() {
     let site = Site::start();
-    let first = site.serve(0, "units: [a]");
+    let first = site.serve(0, "units: [a]\nttl: 10s");
     site.until("db", "running [n1] []");
     let check = format!("until [ -e {} ]; do sleep 0.05; done; false", site.path("go").display());
     let check =
         format!("{{command: [sh, -c, '{check}'], interval: 100ms, timeout: 1m, grace: 0s}}");
-    let _second = site.serve(1, &format!("units: [a]\ncheck: {check}"));
+    let _second = site.serve(1, &format!("units: [a]\nttl: 10s\ncheck: {check}"));
     site.until("db", "running [n1] [n2]");
 
     // The standby fails while the first host is too slow to take the service back.
@@ -351,10 +365,10 @@ fn a_reboot_waits_for_a_service_that_has_not_returned_from_a_failed_move() {
 #[test]
 fn supervisors_of_two_versions_run_a_service_once_and_hand_it_over_in_both_directions() {
     let site = Site::start();
-    let line = site.configure(0, "units: [a]\nttl: 1m");
+    let line = site.configure(0, "units: [a]");
     let mut released = Process::spawn(site.command(0, &released_quorumctl()).args(line.split(' ')));
     site.until("db", "running [n1] []");
-    let _current = site.serve(1, "units: [a]\nttl: 1m");
+    let _current = site.serve(1, "units: [a]");
     assert_eq!(site.until("db", "running [n1] [n2]")["note"], Value::Null);
 
     fs::remove_file(site.path("n1.a.service")).unwrap();

@@ -7,7 +7,7 @@ use std::{env, fs};
 
 use crate::support::agents::AgentCluster;
 use crate::support::harness::{expect_ctl, repository, wait_until};
-use crate::support::http::{Stream, put};
+use crate::support::http::{LONG_LEASE, Stream, put};
 
 const HEAD: &str = "| metric | type | labels | meaning |\n|---|---|---|---|\n";
 
@@ -16,7 +16,7 @@ fn the_manual_lists_every_metric() {
     // A metric with labels is exported only while it has a series, so each needs a cause.
     let agents = AgentCluster::start(&[("shop", "read: a, max_streams: 1")]);
     let socket = agents.cluster.socket(0);
-    let _lock = Stream::open(socket, "POST /v1/locks/a", &[], b"{}");
+    let _lock = Stream::open(socket, "POST /v1/locks/a", &[], LONG_LEASE);
     expect_ctl(socket, 1, "elect web -- false");
     expect_ctl(socket, 1, "elect web -- false");
     put(socket, "/v1/reports/election/web", r#"{"state": "standby", "since_ms": 1}"#).expect(200);

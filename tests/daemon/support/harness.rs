@@ -28,6 +28,9 @@ use crate::support::{machine, sidecar};
 pub const CLUSTER: &str = "blue";
 /// The time after which a wait fails.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The TTL of a lease in a test that needs no expiry. No stall of the machine ends such a lease,
+/// and no expiry can hide a missing release.
+pub const LONG_TTL: &str = "10m";
 /// Time between two checks of a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// One day, which is how long most certificates under test are valid.

@@ -18,6 +18,9 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The headers of a caller that wants to be told that it waits for a lock.
 pub const STREAM: &[(&str, &str)] = &[("Accept", "application/x-ndjson")];
 
+/// The body of a lock or a campaign whose lease must not expire: see `LONG_TTL` in `harness.rs`.
+pub const LONG_LEASE: &[u8] = br#"{"ttl":"10m"}"#;
+
 /// The response to a request.
 #[derive(Clone, Debug)]
 pub struct Answer {

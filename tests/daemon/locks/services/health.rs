@@ -82,7 +82,7 @@ fn a_hung_host_is_one_finding_however_many_services_lose_their_standby() {
     let site = Site::start();
     let mut candidates = Vec::new();
     for name in ["a", "b"] {
-        let line = format!("elect {name} --restart -- sleep 1d");
+        let line = format!("elect {name} --ttl 6s --restart -- sleep 1d");
         candidates.push(site.spawn(2, &line));
         site.until(name, "running [n3] []");
         candidates.push(site.spawn(0, &line));
@@ -136,7 +136,7 @@ fn a_follower_that_withdraws_its_report_leaves_no_lease() {
 #[ignore = "slow"]
 fn a_minority_does_not_claim_to_know_what_runs_or_who_is_down() {
     let mut site = Site::start();
-    let _holder = site.spawn(2, "elect web --restart -- sleep 1d");
+    let _holder = site.spawn(2, "elect web --ttl 6s --restart -- sleep 1d");
     site.until("web", "running [n3] []");
     site.cluster.nodes[0].kill();
     site.cluster.nodes[1].kill();
@@ -237,7 +237,8 @@ fn a_reboot_waits_for_a_voter_that_is_about_to_reset_itself() {
 fn a_dead_host_that_follows_a_key_is_no_standby() {
     let site = Site::start();
     site.expect(0, "put primary n1");
-    let hosts = [0, 1, 2].map(|host| site.serve(host, "units: [a]\nfollows: {key: primary}"));
+    let hosts =
+        [0, 1, 2].map(|host| site.serve(host, "units: [a]\nfollows: {key: primary}\nttl: 10s"));
     site.until("db", "running [n1] [n2,n3]");
 
     signal(hosts[2].0.id(), Signal::KILL);

@@ -9,7 +9,7 @@ use super::Site;
 use crate::support::harness::{Process, signal, wait_until};
 use crate::support::http::post;
 
-const FILE: &str = "units: [a]\nttl: 1m\nCHECK";
+const FILE: &str = "units: [a]\nCHECK";
 
 /// Returns the supervisors of `db`, which runs on n1 and has n2 as its standby.
 fn running(site: &Site) -> [Process; 2] {

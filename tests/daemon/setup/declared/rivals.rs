@@ -19,6 +19,7 @@ fn revision(node: &Node) -> u64 {
 }
 
 fn token(node: &Node, lock: &str) -> u64 {
+    node.until_readable();
     let grant = post(&node.socket, &format!("/v1/locks/{lock}?for=1h"), "").expect(200);
     grant.json()["token"].as_u64().unwrap()
 }
@@ -79,8 +80,9 @@ fn returning_voters_page_while_they_serve_and_their_tokens_are_remembered() {
         until_problem(node, "split_brain", "two clusters serve");
         until_problem(node, "tokens_behind", "First stop that cluster");
     }
-    let metrics = new.voters[0].get("/metrics").text();
-    assert!(metrics.contains(r#"problems{code="split_brain",severity="critical"} 1"#), "{metrics}");
+    // A cluster does not serve during an election, so the problem can be absent at any one moment.
+    let series = r#"problems{code="split_brain",severity="critical"} 1"#;
+    wait_until("the metrics show it", || new.voters[0].get("/metrics").text().find(series));
     wait_until("the side that dials knows too", || {
         old.voters.iter().find_map(|node| problem(node, "split_brain"))
     });
@@ -103,6 +105,7 @@ fn returning_voters_page_while_they_serve_and_their_tokens_are_remembered() {
     );
 
     until_no_problem(&new.voters[1], "second_cluster");
+    new.voters[0].until_readable();
     let backup = new.file("backup").display().to_string();
     ctl(&new.voters[0], &format!("backup save {backup}"));
     ctl(&new.voters[0], &format!("backup restore --yes {backup}"));
