@@ -33,6 +33,8 @@ const KEYS: usize = 10_000;
 const WARM_UP: Duration = Duration::from_millis(500);
 /// A warm-up ends with a round whose rate of writes is at most this many times the best before.
 const WARM_RATIO_MAX: f64 = 1.03;
+/// One such round may only have been disturbed, so this many must follow each other.
+const FLAT_ROUNDS_MIN: u32 = 2;
 /// Pause between two looks at a cluster that starts.
 const READY_PAUSE: Duration = Duration::from_millis(20);
 /// Longest time of one such look.
@@ -173,19 +175,18 @@ pub async fn warm_up<C: Cluster>(cluster: &C, directory: &Path, time: Duration) 
     let run = async |scenario: Scenario, tenths: u32| {
         scenario.run(cluster, directory, Window { time: time * tenths / 10, attempts: 1 }).await
     };
-    let mut best = 0.0;
-    loop {
+    let (mut best, mut flat_rounds) = (0.0, 0);
+    while flat_rounds < FLAT_ROUNDS_MIN {
         run(Scenario::Load(Work::Lock, 32, Place::Voters), 2).await?;
         run(Scenario::Watch(32, Place::Voters), 1).await?;
         run(Scenario::Load(Work::Get, 64, Place::Voters), 2).await?;
         let puts = run(Scenario::Load(Work::Put, 64, Place::Voters), 5).await?.value;
         let rate = puts.times.len() as f64 / puts.seconds;
         eprintln!("    {rate:.0} puts per second");
-        if rate <= best * WARM_RATIO_MAX {
-            return Ok(());
-        }
-        best = rate;
+        flat_rounds = if rate <= best * WARM_RATIO_MAX { flat_rounds + 1 } else { 0 };
+        best = rate.max(best);
     }
+    Ok(())
 }
 
 /// Returns the resident memory of a node, on average, in megabytes.
