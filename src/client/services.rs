@@ -6,7 +6,7 @@ use quorumd_base::AgentName;
 use super::call::{Call, Client, ReadOptions};
 use super::error::Error;
 use super::messages::{
-    AddressClaim, AddressesAnswer, ReportAnswer, ServiceId, ServiceReport, ServicesAnswer,
+    AddressesAnswer, ReportAnswer, ServiceId, ServiceReport, ServicesAnswer, VirtualIps,
 };
 
 impl Client {
@@ -37,16 +37,16 @@ impl Client {
         self.json(&Call::new(Method::DELETE, "/v1/services/").name(name.as_bytes())).await
     }
 
-    /// Returns the services other than `id` that have a virtual IP of `claim`.
+    /// Returns the services other than `id` that have a virtual IP of `virtual_ips`.
     #[doc(hidden)]
     pub async fn address_holders(
         &self,
         id: &ServiceId,
-        claim: &AddressClaim,
+        virtual_ips: &VirtualIps,
         options: &ReadOptions,
     ) -> Result<AddressesAnswer, Error> {
-        let call = call(Method::GET, "/v1/addresses/", id).query("ips", claim.ip_list());
-        self.json(&call.query("segment", &claim.segment).read(options)).await
+        let call = call(Method::GET, "/v1/addresses/", id).query("ips", virtual_ips.ip_list());
+        self.json(&call.query("segment", &virtual_ips.segment).read(options)).await
     }
 
     /// Says what this host does about a service. An unchanged report costs no write.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorumd_base::{ClusterId, Index, NodeId, Term};
 
 use super::raft::{HardState, Member, Membership, MembershipError, Restored};
-use super::wire::{ClaimedState, Genesis};
+use super::wire::{Affiliation, Genesis};
 
 /// Returns a configuration whose members are called `n1`, `n2`, and so on.
 pub(crate) fn members(
@@ -35,10 +35,10 @@ pub(crate) fn genesis(membership: Membership) -> Genesis {
 }
 
 /// Returns the state of a member with one entry.
-pub(crate) fn member_state() -> ClaimedState {
+pub(crate) fn member_state() -> Affiliation {
     let cluster = ClusterId(1);
     let term = Term(1);
-    ClaimedState::Member {
+    Affiliation::Member {
         cluster,
         term,
         last_term: term,

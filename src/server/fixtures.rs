@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorumd_base::{ClusterId, Epoch, Index, NodeId, Term};
 use quorumd_engine::raft::{Member, Membership};
 use quorumd_engine::split_brain::HostTime;
-use quorumd_engine::wire::{ClaimedState, FORMAT, Genesis};
+use quorumd_engine::wire::{Affiliation, FORMAT, Genesis};
 
 const CLUSTER: ClusterId = ClusterId(1);
 
@@ -30,8 +30,8 @@ pub(crate) fn genesis(membership: Membership) -> Genesis {
 }
 
 /// Returns the state of a member with one entry.
-pub(crate) fn member_state() -> ClaimedState {
-    ClaimedState::Member {
+pub(crate) fn member_state() -> Affiliation {
+    Affiliation::Member {
         cluster: CLUSTER,
         term: Term(1),
         last_term: Term(1),

@@ -664,7 +664,7 @@ impl Cluster {
         let host = &self.nodes[node];
         let process = host.process.as_ref().expect("it is running");
         self.oracle.sends(&message, &host.durable, &process.issued, process.replica.raft());
-        claim_kept::check(&message, &self.known_peers(node).claim(), process.replica.raft());
+        claim_kept::check(&message, &self.known_peers(node).profile(), process.replica.raft());
         let Some(peer) = self.nodes.iter().position(|host| host.id == to) else { return };
         let mut buffer = BytesMut::from(&encode_frame(&message)[..]);
         let bytes = buffer.len() as u64;

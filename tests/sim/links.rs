@@ -65,7 +65,7 @@ impl Cluster {
             name: self.nodes[from].name.clone(),
             to_name: self.nodes[to].name.clone(),
             to_node: None,
-            claim: self.known_peers(from).claim(),
+            profile: self.known_peers(from).profile(),
             overlap: None,
         };
         let hello = decode_hello(&encode_hello(&hello)).expect("a hello can be decoded");
@@ -108,10 +108,10 @@ impl Cluster {
                 && !(known && answer == HelloAnswer::Refused(HelloRefusal::Incarnation)),
             "no_false_refusal",
             "n{answerer} refuses the hello of n{dialer} with {:?}: {answer:?}",
-            hello.claim
+            hello.profile
         );
         if let HelloAnswer::Accepted { .. } = &answer {
-            self.known_peers(to).mark_claim(&hello.claim);
+            self.known_peers(to).mark_profile(&hello.profile);
             self.link_made(to, from, link);
         }
         let answer = decode_hello_answer(&encode_hello_answer(&answer)).expect("it can be decoded");
@@ -142,8 +142,8 @@ impl Cluster {
             self.nodes[to].id
         );
         match (accepted, answer) {
-            (Ok(_), HelloAnswer::Accepted { claim, .. }) => {
-                self.known_peers(from).mark_claim(claim);
+            (Ok(_), HelloAnswer::Accepted { profile, .. }) => {
+                self.known_peers(from).mark_profile(profile);
                 self.hellos.remove(&(from, to));
                 self.dialling.remove(&(from, to));
                 self.link_made(from, to, link);

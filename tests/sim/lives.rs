@@ -4,7 +4,7 @@
 use quorumd_base::{Boot, ClusterId, Index, NodeId};
 use quorumd_engine::bootstrap::{Bootstrap, Decision, LISTEN, Seed, Seeds, StartMode};
 use quorumd_engine::state::EpochStart;
-use quorumd_engine::wire::{Claim, HelloAnswer};
+use quorumd_engine::wire::{HelloAnswer, Profile};
 
 use crate::cluster::Cluster;
 use crate::oracle::Oracle;
@@ -13,7 +13,8 @@ use crate::upgrades::Upgrade;
 use crate::workload::read;
 
 impl Cluster {
-    /// Lets the first voter create the cluster of the listed hosts. `forming/` tries that under faults.
+    /// Lets the first voter create the cluster of the listed hosts. `forming/` tries that under
+    /// faults.
     pub(crate) fn found(&mut self) {
         let (voters, listed) = self.listed;
         let seed = |host: usize| {
@@ -25,16 +26,16 @@ impl Cluster {
         let format = self.readable_format();
         let blank = |name: &str| {
             let node = self.nodes.iter().find(|host| host.name == name).expect("it is listed").id;
-            mode.blank_state(&seeds, |state| Claim::new(node, Boot(1), format, state))
+            mode.blank_state(&seeds, |state| Profile::new(node, Boot(1), format, state))
         };
 
         let (name, own) = (self.nodes[0].name.clone(), blank(&self.nodes[0].name));
-        let others: Vec<Claim> = seeds.keys().skip(1).map(|name| blank(name)).collect();
+        let others: Vec<Profile> = seeds.keys().skip(1).map(|name| blank(name)).collect();
         let (mut now, rng) = (self.nodes[0].clock.now(self.now), self.rng.fork());
         let mut first = Bootstrap::new(name, seeds, mode, own, rng, now.instant);
         now.instant += LISTEN;
-        for (greeting, claim) in first.greetings(now).into_iter().zip(others) {
-            first.greeted(greeting, Ok(HelloAnswer::Blank { claim }));
+        for (greeting, profile) in first.greetings(now).into_iter().zip(others) {
+            first.greeted(greeting, Ok(HelloAnswer::Blank { profile }));
         }
         let Decision::Create(mut genesis) = first.decide(now) else { panic!("all have consented") };
         self.upgrade.backdate(&mut genesis);

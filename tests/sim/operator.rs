@@ -11,8 +11,8 @@ use quorumd_base::{Index, NodeId, Rng};
 use quorumd_engine::raft::{Member, Membership};
 use quorumd_engine::replica::{Event, Ticket};
 use quorumd_engine::wire::{
-    Claim, ClaimedState, Hello, HelloAnswer, LinkClass, MembersAction, MembersReply, WantedMembers,
-    decode_hello, decode_hello_answer, encode_hello, encode_hello_answer,
+    Affiliation, Hello, HelloAnswer, LinkClass, MembersAction, MembersReply, Profile,
+    WantedMembers, decode_hello, decode_hello_answer, encode_hello, encode_hello_answer,
 };
 use quorumd_testkit::disk::Disk;
 
@@ -335,14 +335,14 @@ impl Cluster {
 
     fn send_blank_hello(&self, host: usize, other: usize) -> HelloAnswer {
         let host = &self.nodes[host];
-        let state = ClaimedState::Blank { members_digest: 0 };
+        let state = Affiliation::Blank { members_digest: 0 };
         let hello = Hello {
             class: LinkClass::Consensus,
             cluster_name: CLUSTER.to_owned(),
             name: host.name.clone(),
             to_name: self.nodes[other].name.clone(),
             to_node: None,
-            claim: Claim::new(host.id, Default::default(), self.readable_format(), state),
+            profile: Profile::new(host.id, Default::default(), self.readable_format(), state),
             overlap: None,
         };
         let hello = decode_hello(&encode_hello(&hello)).expect("a hello can be decoded");

@@ -66,8 +66,9 @@ impl Cluster {
 
     /// Restarts a node with the next version, unless it runs that already.
     pub(crate) fn upgrade(&mut self, node: usize) {
-        let is_old = |claim: quorumd_engine::wire::Claim| claim.format < self.readable_format();
-        if self.nodes[node].process.is_some() && is_old(self.known_peers(node).claim()) {
+        let is_old =
+            |profile: quorumd_engine::wire::Profile| profile.format < self.readable_format();
+        if self.nodes[node].process.is_some() && is_old(self.known_peers(node).profile()) {
             self.log(|| format!("n{} is upgraded", self.nodes[node].id));
             self.stop(node);
         }

@@ -48,7 +48,7 @@ pub use access::{
     AccessSubject, Reservation,
 };
 #[doc(hidden)]
-pub use addresses::AddressClaim;
+pub use addresses::VirtualIps;
 pub use addresses::{AddressHolder, AddressesAnswer};
 pub use agents::{AgentKeyView, AgentMemberView, AgentView, AgentsAnswer, DisconnectedAgent};
 pub use barrier::{

@@ -13,8 +13,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::health::HealthCode;
 use super::{
-    AddressClaim, CandidateView, CauseCode, FileReport, HealthNote, PastHolder, Place,
-    PlaceMessage, ServiceId, ServiceReport, ServiceState, ServiceView, Situation,
+    CandidateView, CauseCode, FileReport, HealthNote, PastHolder, Place, PlaceMessage, ServiceId,
+    ServiceReport, ServiceState, ServiceView, Situation, VirtualIps,
 };
 
 /// Completes each of these types after its derived deserializer, which `remote = "Self"` has turned
@@ -198,10 +198,10 @@ impl FileReport {
 
     /// Returns the virtual IPs of a queue entry that was stored by 0.7.0, and so names none.
     #[doc(hidden)]
-    pub fn listed_addresses(&self) -> Option<AddressClaim> {
+    pub fn listed_addresses(&self) -> Option<VirtualIps> {
         let ips = self.listed_ips()?.split(", ").filter_map(|ip| ip.parse().ok()).collect();
         let segment = self.settings.get("segment").and_then(|it| it.split('"').nth(1));
-        Some(AddressClaim { ips, segment: segment.unwrap_or_default().to_owned() })
+        Some(VirtualIps { ips, segment: segment.unwrap_or_default().to_owned() })
     }
 }
 

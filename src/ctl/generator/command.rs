@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorumd_supervisor::exit::{FAILED, SUCCESS};
 use quorumd_supervisor::fence::Fence;
-use quorumd_supervisor::service::claimed::{Claims, FILES, STATES};
 use quorumd_supervisor::service::file::load;
+use quorumd_supervisor::service::owned_units::{FILES, OwnedUnits, STATES};
 use quorumd_support::terminal::print_note;
 
 use super::drop_ins::{Host, drop_ins};
@@ -75,7 +75,7 @@ impl Generator {
             let copied = fs::read(&file).and_then(|content| write(&copy, 0o600, &content));
 
             let file = copied.map_or(file, |()| copy);
-            let units = Claims::new(&name).guarded_units(&file);
+            let units = OwnedUnits::new(&name).guarded_units(&file);
 
             // A supervisor keeps its fence when its file becomes invalid.
             if !load(&file).is_ok_and(|(it, _)| it.fence == Fence::None) {
@@ -89,9 +89,9 @@ impl Generator {
         let is_state_known = is_state_mounted();
         for file in list(Path::new(FILES)) {
             let Some(name) = file.strip_suffix(".yaml") else { continue };
-            let claims = Claims::new(name);
-            if claims.has_been_candidate() || !is_state_known {
-                let mut units = claims.guarded_units(&Path::new(FILES).join(&file));
+            let owned = OwnedUnits::new(name);
+            if owned.has_been_candidate() || !is_state_known {
+                let mut units = owned.guarded_units(&Path::new(FILES).join(&file));
                 units.retain(|unit| is_state_known || may_be_disk(&host.files, unit));
                 host.services.entry(name.to_owned()).or_insert(units);
             }

@@ -7,7 +7,7 @@ use quorumd_base::{ClusterId, Index, NodeId, Rng, WallMillis};
 use super::Seeds;
 use crate::raft::{Member, Membership};
 use crate::state::EpochStart;
-use crate::wire::{Claim, Genesis};
+use crate::wire::{Genesis, Profile};
 
 /// Returns the identity of a cluster of all listed members, each of which must be in `founders`.
 /// Returns `None` if two of them have the same incarnation, because one disk is a copy.
@@ -15,7 +15,7 @@ use crate::wire::{Claim, Genesis};
 /// The revisions begin at the clock, so that the fencing tokens exceed those of a lost cluster.
 pub(super) fn draw(
     seeds: &Seeds,
-    founders: &BTreeMap<&str, &Claim>,
+    founders: &BTreeMap<&str, &Profile>,
     now: WallMillis,
     rng: &mut Rng,
 ) -> Option<Genesis> {

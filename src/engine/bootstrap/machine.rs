@@ -9,7 +9,7 @@ use super::responses::{Greeting, Response, Responses};
 use super::signs::Signs;
 use super::{Beginning, BootstrapRefusal, Obstacle, Seeds, StartMode, genesis, members_digest};
 use crate::replica::Now;
-use crate::wire::{Claim, ClaimedState, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal};
+use crate::wire::{Affiliation, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, Profile};
 
 const NOT_READY: HelloAnswer = HelloAnswer::Refused(HelloRefusal::NotReady);
 
@@ -48,26 +48,26 @@ pub struct Bootstrap {
     pub(super) name: String,
     pub(super) seeds: Seeds,
     pub(super) mode: StartMode,
-    own: Claim,
+    own: Profile,
     rng: Rng,
     request: Option<Request>,
     has_cluster: bool,
     pub(super) signs: Signs,
     pub(super) responses: Responses,
     /// The listed members that have called themselves blank at any time, in a hello or a response.
-    pub(super) introduced: BTreeMap<String, Claim>,
+    pub(super) introduced: BTreeMap<String, Profile>,
 }
 
 impl Bootstrap {
-    /// Creates the blank node `name`, whose hellos say `own`. The identity of a new cluster is drawn
-    /// from `rng`, which must be seeded from the kernel's randomness.
+    /// Creates the blank node `name`, whose hellos say `own`. The identity of a new cluster is
+    /// drawn from `rng`, which must be seeded from the kernel's randomness.
     ///
     /// Panics if the list has no voter or lacks `name`. The configuration was checked before.
     pub fn new(
         name: String,
         seeds: Seeds,
         mode: StartMode,
-        own: Claim,
+        own: Profile,
         rng: Rng,
         now: Instant,
     ) -> Self {
@@ -115,13 +115,13 @@ impl Bootstrap {
 
     /// Returns the response to a hello. `response` is what `KnownPeers` would respond.
     pub fn respond(&mut self, hello: &Hello, response: HelloAnswer, now: Instant) -> HelloAnswer {
-        if matches!(hello.claim.state, ClaimedState::Member { .. }) {
+        if matches!(hello.profile.state, Affiliation::Member { .. }) {
             // The member may be about to add this node, or have created its cluster.
             self.dialed(Obstacle::Member(hello.name.clone()), now);
             self.responses.hurry(now);
             return response;
         }
-        if hello.claim.has_request {
+        if hello.profile.has_request {
             return self.respond_to_request(hello, now);
         }
 
@@ -135,7 +135,7 @@ impl Bootstrap {
         }
         // Only news may hurry, or blank nodes would wake each other without end.
         if matches!(response, HelloAnswer::Blank { .. })
-            && self.introduce(&hello.name, &hello.claim)
+            && self.introduce(&hello.name, &hello.profile)
         {
             self.responses.hurry(now);
         }
@@ -143,14 +143,15 @@ impl Bootstrap {
     }
 
     fn respond_to_request(&mut self, hello: &Hello, now: Instant) -> HelloAnswer {
-        let wanted = if hello.claim.awaits_restore { Beginning::Backup } else { Beginning::Empty };
+        let wanted =
+            if hello.profile.awaits_restore { Beginning::Backup } else { Beginning::Empty };
         let own_request = self.request.as_ref().map(|request| request.beginning);
         if (wanted, own_request) == (Beginning::Empty, Some(Beginning::Backup)) {
             // A response with a request is an objection, which ends the other request.
-            let claim = Claim { has_request: true, awaits_restore: true, ..self.own.clone() };
-            return HelloAnswer::Blank { claim };
+            let profile = Profile { has_request: true, awaits_restore: true, ..self.own.clone() };
+            return HelloAnswer::Blank { profile };
         }
-        if hello.claim.state != self.state_with_request() {
+        if hello.profile.state != self.state_with_request() {
             return HelloAnswer::Refused(HelloRefusal::ListedMembersDiffer);
         }
 
@@ -158,7 +159,7 @@ impl Bootstrap {
         if !ranks_higher || self.has_cluster || !self.is_quiet(now) {
             return NOT_READY;
         }
-        let response = HelloAnswer::Blank { claim: self.own.clone() };
+        let response = HelloAnswer::Blank { profile: self.own.clone() };
         mutant!(ConsentKeepsOwnConsents, return response);
         self.responses.discard_consents();
         self.introduced.remove(&hello.name);
@@ -186,7 +187,7 @@ impl Bootstrap {
         if now.instant < self.next_deadline() {
             return Vec::new();
         }
-        let mut own = Claim { clock: Some(now.wall), ..self.own.clone() };
+        let mut own = Profile { clock: Some(now.wall), ..self.own.clone() };
         if let Some(Request { beginning, .. }) = self.request {
             own.state = self.state_with_request();
             own.has_request = true;
@@ -209,8 +210,8 @@ impl Bootstrap {
 
     /// Takes the outcome of a hello.
     pub fn greeted(&mut self, greeting: Greeting, response: Response) {
-        if let Ok(HelloAnswer::Blank { claim }) = &response {
-            self.introduce(&greeting.name, claim);
+        if let Ok(HelloAnswer::Blank { profile }) = &response {
+            self.introduce(&greeting.name, profile);
         }
         self.responses.record(greeting, response);
     }
@@ -252,14 +253,14 @@ impl Bootstrap {
     }
 
     /// Returns all listed members, if this node may create their cluster now.
-    fn founders(&self, now: Instant) -> Option<BTreeMap<&str, &Claim>> {
+    fn founders(&self, now: Instant) -> Option<BTreeMap<&str, &Profile>> {
         let is_first = *self.first_voter() == self.name;
         let mut founders = match (&self.request, &self.mode) {
             (Some(_), _) => self.consents(now)?,
             (None, StartMode::Auto | StartMode::Restore) if is_first => self.consents(now)?,
             // The other hosts may be `Unknown`, and then take part only by dialing.
             (None, StartMode::New) if is_first && self.signs.members.is_empty() => {
-                self.introduced.iter().map(|(name, claim)| (name.as_str(), claim)).collect()
+                self.introduced.iter().map(|(name, profile)| (name.as_str(), profile)).collect()
             }
             (None, _) => return None,
         };
@@ -269,12 +270,12 @@ impl Bootstrap {
 
     /// Returns the listed members that have consented, unless somebody may still object. A former
     /// voter that is not listed need not respond, because its host may be gone for good.
-    fn consents(&self, now: Instant) -> Option<BTreeMap<&str, &Claim>> {
+    fn consents(&self, now: Instant) -> Option<BTreeMap<&str, &Profile>> {
         let mut consents = BTreeMap::new();
         for (name, response) in self.responses.current() {
             match response? {
-                Ok(HelloAnswer::Blank { claim }) if self.is_consent(name, claim) => {
-                    consents.insert(name, claim);
+                Ok(HelloAnswer::Blank { profile }) if self.is_consent(name, profile) => {
+                    consents.insert(name, profile);
                 }
                 Ok(HelloAnswer::Refused(HelloRefusal::NotReady)) => return None,
                 _ => {}
@@ -283,9 +284,9 @@ impl Bootstrap {
         self.is_quiet(now).then_some(consents)
     }
 
-    pub(super) fn is_consent(&self, name: &str, claim: &Claim) -> bool {
-        let knows_requests = Feature::RequestedBootstrap.is_in(claim.format);
-        self.may_found(name, claim) && (self.request.is_none() || knows_requests)
+    pub(super) fn is_consent(&self, name: &str, profile: &Profile) -> bool {
+        let knows_requests = Feature::RequestedBootstrap.is_in(profile.format);
+        self.may_found(name, profile) && (self.request.is_none() || knows_requests)
     }
 
     /// Returns why waiting would not help the request.
@@ -304,7 +305,7 @@ impl Bootstrap {
             Ok(HelloAnswer::Refused(Format | Incarnation | Removed | Unknown)) => {
                 Some(BootstrapRefusal::HasData(name.to_owned()))
             }
-            Ok(HelloAnswer::Blank { claim }) if claim.has_request => {
+            Ok(HelloAnswer::Blank { profile }) if profile.has_request => {
                 Some(BootstrapRefusal::Restoring(Some(name.to_owned())))
             }
             _ => None,
@@ -335,21 +336,21 @@ impl Bootstrap {
     }
 
     /// Notes a blank member. Returns true if its incarnation is news.
-    fn introduce(&mut self, name: &str, claim: &Claim) -> bool {
-        self.may_found(name, claim) && {
-            let before = self.introduced.insert(name.to_owned(), claim.clone());
-            before.is_none_or(|before| before.node != claim.node)
+    fn introduce(&mut self, name: &str, profile: &Profile) -> bool {
+        self.may_found(name, profile) && {
+            let before = self.introduced.insert(name.to_owned(), profile.clone());
+            before.is_none_or(|before| before.node != profile.node)
         }
     }
 
-    fn may_found(&self, name: &str, claim: &Claim) -> bool {
-        self.seeds.contains_key(name) && name != self.name && claim.format >= FORMAT_MIN
+    fn may_found(&self, name: &str, profile: &Profile) -> bool {
+        self.seeds.contains_key(name) && name != self.name && profile.format >= FORMAT_MIN
     }
 
     /// Returns the state in the hello of a request. Its hash differs from that of a first boot, so
     /// that 0.7.0, which knows no requests, does not count the sender towards an empty cluster.
-    fn state_with_request(&self) -> ClaimedState {
-        ClaimedState::Blank { members_digest: !members_digest(&self.seeds) }
+    fn state_with_request(&self) -> Affiliation {
+        Affiliation::Blank { members_digest: !members_digest(&self.seeds) }
     }
 
     /// Returns the names and addresses of all nodes that may have the cluster, or must consent.

@@ -1,4 +1,5 @@
-//! The rules of [`Bootstrap`] that the simulator does not reach: it has only voters with one secret.
+//! The rules of [`Bootstrap`] that the simulator does not reach: it has only voters with one
+//! secret.
 
 use quorumd_base::{Boot, Instant, NodeId, Rng, WallMillis};
 
@@ -21,13 +22,13 @@ fn seeds() -> Seeds {
 }
 
 /// Returns what the blank node with a name of one letter says.
-fn blank(name: &str) -> Claim {
+fn blank(name: &str) -> Profile {
     let node = NodeId(name.as_bytes()[0].into());
-    StartMode::New.blank_state(&seeds(), |state| Claim::new(node, Boot(1), FORMAT, state))
+    StartMode::New.blank_state(&seeds(), |state| Profile::new(node, Boot(1), FORMAT, state))
 }
 
 fn consent(name: &str) -> Option<HelloAnswer> {
-    Some(HelloAnswer::Blank { claim: blank(name) })
+    Some(HelloAnswer::Blank { profile: blank(name) })
 }
 
 fn refused(refusal: HelloRefusal) -> Option<HelloAnswer> {
@@ -55,12 +56,12 @@ impl Node {
         self.0.decide(self.now())
     }
 
-    fn dialed(&mut self, name: &str, claim: Claim) {
+    fn dialed(&mut self, name: &str, profile: Profile) {
         let (name, to_name, cluster_name) = (name.to_owned(), self.0.name.clone(), String::new());
         let class = LinkClass::Bootstrap;
         let hello =
-            Hello { class, cluster_name, name, to_name, to_node: None, claim, overlap: None };
-        self.0.respond(&hello, HelloAnswer::Blank { claim: blank("z") }, self.1);
+            Hello { class, cluster_name, name, to_name, to_node: None, profile, overlap: None };
+        self.0.respond(&hello, HelloAnswer::Blank { profile: blank("z") }, self.1);
     }
 
     fn phase(&self) -> String {
@@ -93,7 +94,7 @@ fn the_first_new_voter_creates_the_cluster_once_all_members_have_responded_or_di
 #[test]
 fn a_node_that_a_member_has_dialed_creates_nothing() {
     let mut first = Node::new("b", StartMode::New);
-    first.dialed("x", Claim { state: member_state(), ..blank("x") });
+    first.dialed("x", Profile { state: member_state(), ..blank("x") });
     assert_eq!(first.greet(consent), Decision::Wait);
     assert!(first.phase().contains("add x and its address"), "{}", first.phase());
 }
@@ -132,7 +133,7 @@ fn a_cluster_begins_in_the_newest_format_that_all_members_can_read_but_in_no_old
         [(FORMAT_MIN - 1, None), (FORMAT_MIN, Some(8)), (FORMAT, Some(FORMAT))]
     {
         let decision = Node::new("b", StartMode::New).greet(|name| match name {
-            "a" => Some(HelloAnswer::Blank { claim: Claim { format, ..blank("a") } }),
+            "a" => Some(HelloAnswer::Blank { profile: Profile { format, ..blank("a") } }),
             _ => consent(name),
         });
         let found = (decision != Decision::Wait).then(|| created(decision).first_state().format());
@@ -159,7 +160,7 @@ fn a_copied_data_directory_is_refused() {
 
 #[test]
 fn listed_members_must_consent_to_a_request_and_former_ones_may_object() {
-    let old = Some(HelloAnswer::Blank { claim: Claim { format: FORMAT_MIN, ..blank("c") } });
+    let old = Some(HelloAnswer::Blank { profile: Profile { format: FORMAT_MIN, ..blank("c") } });
     for (listed, former, expected) in [
         (consent("c"), None, "Create"),
         (consent("c"), refused(HelloRefusal::ListedMembersDiffer), "Create"),

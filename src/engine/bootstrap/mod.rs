@@ -1,16 +1,16 @@
 //! Brings a *blank* node, whose data directory is new, into a cluster: it finds one or creates one.
 //!
 //! A cluster is created once, as a [`Genesis`](crate::wire::Genesis) with the incarnation of every
-//! listed member. The creator makes it durable before it sends it to anyone, and the others adopt it
-//! from any node that has it. A member that loses its data returns with a new incarnation, which the
-//! genesis lacks. So it cannot vote twice in one term, and waits until it is added again.
+//! listed member. The creator makes it durable before it sends it to anyone, and the others adopt
+//! it from any node that has it. A member that loses its data returns with a new incarnation, which
+//! the genesis lacks. So it cannot vote twice in one term, and waits until it is added again.
 //!
 //! # Who creates a cluster
 //!
-//! An operator's request lets any listed voter create it. Without a request, only the voter with the
-//! smallest name does, and only if its [`StartMode`] allows that. The creator needs the *consent* of
-//! all listed members, which they give by responding `Blank` to its hello. Two nodes cannot both
-//! succeed, because each needs the other's consent:
+//! An operator's request lets any listed voter create it. Without a request, only the voter with
+//! the smallest name does, and only if its [`StartMode`] allows that. The creator needs the
+//! *consent* of all listed members, which they give by responding `Blank` to its hello. Two nodes
+//! cannot both succeed, because each needs the other's consent:
 //!
 //! - A node that has a cluster consents no more.
 //! - A node that consents to a request on another node discards the consents that it has collected.
@@ -44,7 +44,7 @@ pub use phase::{BootstrapRefusal, NO_MAJORITY, Obstacle, StartPhase};
 pub use responses::{DialError, Greeting};
 pub use signs::LISTEN;
 
-use crate::wire::{Claim, ClaimedState, Genesis};
+use crate::wire::{Affiliation, Genesis, Profile};
 
 /// One member as listed in the configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -101,14 +101,14 @@ impl StartMode {
     }
 
     /// Returns what a blank node says in its hellos. `new` adds its incarnation, boot and format.
-    pub fn blank_state(&self, seeds: &Seeds, new: impl FnOnce(ClaimedState) -> Claim) -> Claim {
+    pub fn blank_state(&self, seeds: &Seeds, new: impl FnOnce(Affiliation) -> Profile) -> Profile {
         let members_digest = match self {
             // No configuration has an empty list, so no creator counts this node as one of its own.
             Self::FormerMember { .. } => members_digest(&Seeds::new()),
             _ => members_digest(seeds),
         };
         let awaits_restore = *self == Self::Restore;
-        Claim { awaits_restore, ..new(ClaimedState::Blank { members_digest }) }
+        Profile { awaits_restore, ..new(Affiliation::Blank { members_digest }) }
     }
 }
 

@@ -309,7 +309,7 @@ impl Bootstrap {
                         .to_owned()
                 }
                 _ if !self.seeds.contains_key(name) => continue,
-                Ok(HelloAnswer::Blank { claim }) if self.is_consent(name, claim) => {
+                Ok(HelloAnswer::Blank { profile }) if self.is_consent(name, profile) => {
                     consenting.push(name);
                     continue;
                 }

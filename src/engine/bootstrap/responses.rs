@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd_base::{Instant, Span};
 
-use crate::wire::{Claim, HelloAnswer, HelloRefusal};
+use crate::wire::{HelloAnswer, HelloRefusal, Profile};
 
 /// The pauses between two hellos to one address. They grow while nothing changes.
 const PAUSE_MIN: Span = Span::from_millis(50);
@@ -21,7 +21,7 @@ pub struct Greeting {
     /// Where to dial it.
     pub address: String,
     /// What this node says about itself.
-    pub own: Claim,
+    pub own: Profile,
     generation: u64,
 }
 
@@ -77,7 +77,7 @@ impl Responses {
         self.generation += 1;
     }
 
-    pub(super) fn greet(&mut self, own: &Claim, now: Instant) -> Vec<Greeting> {
+    pub(super) fn greet(&mut self, own: &Profile, now: Instant) -> Vec<Greeting> {
         self.next_hellos = now + self.pause;
         self.pause = self.pause.times(2).min(PAUSE_MAX);
 

@@ -304,7 +304,7 @@ impl Replica {
 
         // The view of a retired voter may have uncommitted entries (`replaced.rs`).
         if !self.raft.is_retired() {
-            self.claim_position();
+            self.state_position();
             self.save_and_cut(now);
         }
         self.end_grace(now.instant);

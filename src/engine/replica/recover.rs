@@ -36,7 +36,7 @@ use crate::raft::{Raft, RestoreError, Restored};
 use crate::state::{Operation, StateMachine};
 use crate::storage::RecoveredLog;
 use crate::watch::History;
-use crate::wire::{Claim, ClaimedState, Genesis, WireError};
+use crate::wire::{Affiliation, Genesis, Profile, WireError};
 
 /// The reason why a replica cannot be created from the files.
 #[derive(Debug, thiserror::Error)]
@@ -101,9 +101,9 @@ impl Replica {
         let restored = restored(&mut log, &genesis, applied);
         let raft = Raft::new(node, options.raft.clone(), restored, rng, now)?;
 
-        let claim = claim(&log, &genesis, &options, last);
+        let profile = profile(&log, &genesis, &options, last);
         let members = (Index(0), raft.membership().clone());
-        let known_peers = KnownPeers::member(claim, genesis.clone(), members, log.marks);
+        let known_peers = KnownPeers::member(profile, genesis.clone(), members, log.marks);
 
         let history = History::of(options.watch_history(), &machine);
         let leases = LeaseRecords::of(&machine, now);
@@ -180,8 +180,8 @@ impl Replica {
         self.members_applied(now, index, &membership);
         self.publish_own_membership();
         self.update_contacts();
-        self.claim_position();
-        self.claim_absence();
+        self.state_position();
+        self.state_absence();
         if self.options.is_replaced {
             self.retire(now);
         }
@@ -207,17 +207,17 @@ fn last_of(log: &RecoveredLog) -> (Term, Index) {
     last.map_or((log.cut.term, log.cut.index), |entry| (entry.term, entry.index))
 }
 
-fn claim(
+fn profile(
     log: &RecoveredLog,
     genesis: &Genesis,
     options: &Options,
     (last_term, last_index): (Term, Index),
-) -> Claim {
+) -> Profile {
     let cluster = genesis.cluster;
     let term = log.hard_state.term;
     // `KnownPeers` fills in the index of the membership.
     let membership = Index(0);
-    let state = ClaimedState::Member { cluster, term, last_term, last_index, membership };
-    let claim = Claim::new(log.identity.node, log.boot, options.format, state);
-    Claim { has_voter_list: options.has_voter_list, ..claim }
+    let state = Affiliation::Member { cluster, term, last_term, last_index, membership };
+    let profile = Profile::new(log.identity.node, log.boot, options.format, state);
+    Profile { has_voter_list: options.has_voter_list, ..profile }
 }

@@ -111,6 +111,6 @@ mod tests {
         assert_eq!(cluster.value(node, "k").as_deref(), Some(&b"acknowledged"[..]));
         let replica = &cluster.replicas[&node];
         assert_eq!(replica.status().saved, Index(0));
-        assert_eq!(replica.known_peers().claim().position.map(|it| it.index), Some(Index(1)));
+        assert_eq!(replica.known_peers().profile().position.map(|it| it.index), Some(Index(1)));
     }
 }

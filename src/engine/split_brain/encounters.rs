@@ -8,7 +8,7 @@ use quorumd_base::{Instant, Revision, Span, limits};
 
 use super::replaced::OwnReports;
 use super::rivals::{Age, Rivals};
-use crate::wire::{Claim, Hello, HelloAnswer, HelloRefusal, Overlap};
+use crate::wire::{Hello, HelloAnswer, HelloRefusal, Overlap, Profile};
 
 /// Nodes that meet do so again every few seconds, even if DNS is slow.
 pub(super) const REMEMBERED_FOR: Span = Span::from_secs(15);
@@ -45,16 +45,16 @@ impl Encounters {
     pub fn meet_stranger(
         &mut self,
         hello: &Hello,
-        own: Claim,
+        own: Profile,
         voters: &BTreeSet<String>,
         now: Instant,
     ) -> HelloAnswer {
-        let Hello { name, claim, .. } = hello;
+        let Hello { name, profile, .. } = hello;
         let refusal = HelloAnswer::Refused(HelloRefusal::ClusterIdentity);
 
         self.stranger.set(name.clone(), now);
         if hello.to_node == Some(own.node) {
-            self.rivals.record(name, claim, Age::Established, now);
+            self.rivals.record(name, profile, Age::Established, now);
         }
         let Some(overlap) = &hello.overlap else { return refusal };
         self.overlap.set(overlap.clone(), now);
@@ -62,12 +62,12 @@ impl Encounters {
             return refusal;
         }
 
-        let age = match claim.position {
+        let age = match profile.position {
             Some(position) if position.epoch != overlap.first_epoch => Age::Established,
             _ => Age::MayBeNew,
         };
-        self.rivals.record(name, claim, age, now);
-        HelloAnswer::Rival { claim: own }
+        self.rivals.record(name, profile, age, now);
+        HelloAnswer::Rival { profile: own }
     }
 }
 
@@ -119,9 +119,9 @@ mod tests {
     use super::*;
     use crate::wire::{FORMAT, LinkClass};
 
-    fn claim(node: u64) -> Claim {
+    fn profile(node: u64) -> Profile {
         let state = crate::fixtures::member_state();
-        Claim { serves: true, ..Claim::new(NodeId(node), Boot(1), FORMAT, state) }
+        Profile { serves: true, ..Profile::new(NodeId(node), Boot(1), FORMAT, state) }
     }
 
     /// Returns whether node 1 responds as a rival, and whether it takes the dialer for one.
@@ -133,12 +133,12 @@ mod tests {
             name: "q2".to_owned(),
             to_name: "q1".to_owned(),
             to_node: Some(NodeId(to_node)),
-            claim: claim(2),
+            profile: profile(2),
             overlap: (!names.is_empty()).then_some(Overlap { first_epoch: Epoch(1), names }),
         };
         let voters = ["q1", "q2", "q3"].map(str::to_owned).into();
         let (mut encounters, now) = (Encounters::default(), Instant::ZERO);
-        let response = encounters.meet_stranger(&hello, claim(1), &voters, now);
+        let response = encounters.meet_stranger(&hello, profile(1), &voters, now);
 
         assert_eq!(encounters.stranger.get(now), Some(&hello.name));
         assert_eq!(encounters.stranger.get(now + REMEMBERED_FOR), None);

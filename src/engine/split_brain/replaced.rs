@@ -22,7 +22,7 @@ use super::HostTime;
 use super::encounters::REMEMBERED_FOR;
 use super::outages::{EventTime, Outages};
 use crate::raft::Membership;
-use crate::wire::{Claim, ClaimedState, HelloAnswer, HelloRefusal, RecoveryReport};
+use crate::wire::{Affiliation, HelloAnswer, HelloRefusal, Profile, RecoveryReport};
 
 /// A report, and when its ages were right.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,26 +52,28 @@ pub struct OwnReports {
 }
 
 impl OwnReports {
-    /// Adds the testimony to this node's claim.
-    pub fn testify(&self, own: Claim, now: HostTime) -> Claim {
-        Claim { recovery: self.testimony.map(|it| it.as_of(now)), ..own }
+    /// Adds the testimony to this node's profile.
+    pub fn testify(&self, own: Profile, now: HostTime) -> Profile {
+        Profile { recovery: self.testimony.map(|it| it.as_of(now)), ..own }
     }
 
     /// Adds to the `response` to a probe what its sender may learn.
     pub fn respond(
         &self,
-        sender: &Claim,
-        own: Claim,
+        sender: &Profile,
+        own: Profile,
         response: HelloAnswer,
         now: HostTime,
     ) -> HelloAnswer {
-        let ClaimedState::Member { cluster, .. } = sender.state else { return response };
+        let Affiliation::Member { cluster, .. } = sender.state else { return response };
         match (response, self.recoveries.get(&cluster)) {
-            (HelloAnswer::Accepted { claim }, _) => {
-                HelloAnswer::Accepted { claim: self.testify(claim, now) }
+            (HelloAnswer::Accepted { profile }, _) => {
+                HelloAnswer::Accepted { profile: self.testify(profile, now) }
             }
             (HelloAnswer::Refused(HelloRefusal::ClusterIdentity), Some(recovery)) => {
-                HelloAnswer::Rival { claim: Claim { recovery: Some(recovery.as_of(now)), ..own } }
+                HelloAnswer::Rival {
+                    profile: Profile { recovery: Some(recovery.as_of(now)), ..own },
+                }
             }
             (response, _) => response,
         }
@@ -112,10 +114,10 @@ impl Inquiry {
     /// Notes the response to a probe of `member`.
     pub fn record(&mut self, member: NodeId, response: &HelloAnswer, now: HostTime) {
         let report = match response {
-            HelloAnswer::Accepted { claim } if claim.node == member => claim.recovery,
+            HelloAnswer::Accepted { profile } if profile.node == member => profile.recovery,
             // A node of another cluster speaks only for itself.
-            HelloAnswer::Rival { claim } if claim.node == member => {
-                claim.recovery.filter(|report| report.member == member)
+            HelloAnswer::Rival { profile } if profile.node == member => {
+                profile.recovery.filter(|report| report.member == member)
             }
             _ => None,
         };
@@ -186,8 +188,8 @@ mod tests {
     const NOW: u64 = 300;
     const OTHER_CLUSTER: HelloAnswer = HelloAnswer::Refused(HelloRefusal::ClusterIdentity);
 
-    fn claim(node: u64) -> Claim {
-        Claim::new(NodeId(node), Boot(1), FORMAT, member_state())
+    fn profile(node: u64) -> Profile {
+        Profile::new(NodeId(node), Boot(1), FORMAT, member_state())
     }
 
     /// Returns how node 1 responds to a probe, after it has left `cluster`.
@@ -204,7 +206,7 @@ mod tests {
         };
         let recoveries = [(ClusterId(cluster), DatedReport { report, at: at(FIRST_START) })].into();
         let reports = OwnReports { recoveries, testimony: None };
-        reports.respond(&claim(2), claim(1), OTHER_CLUSTER, at(NOW))
+        reports.respond(&profile(2), profile(1), OTHER_CLUSTER, at(NOW))
     }
 
     struct Voter {
@@ -244,8 +246,9 @@ mod tests {
                 Verdict::Testify(testimony) | Verdict::Stop(testimony) => Some(testimony),
             };
             let reports = OwnReports { testimony, ..OwnReports::default() };
-            let accepted = HelloAnswer::Accepted { claim: claim(other.node) };
-            let response = reports.respond(&claim(self.node), claim(other.node), accepted, at(NOW));
+            let accepted = HelloAnswer::Accepted { profile: profile(other.node) };
+            let response =
+                reports.respond(&profile(self.node), profile(other.node), accepted, at(NOW));
             self.inquiry.record(NodeId(other.node), &response, at(NOW));
         }
 

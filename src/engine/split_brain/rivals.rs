@@ -1,4 +1,4 @@
-//! [`Rivals`]: decides from claims whether another cluster serves in place of this one.
+//! [`Rivals`]: decides from profiles whether another cluster serves in place of this one.
 //!
 //! A *rival* is another cluster, or another history of this one, that programs may take for this
 //! cluster. A stranger at one reused IP address is none. There are three proofs:
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use quorumd_base::{Instant, NodeId, Revision, limits};
 
 use super::encounters::REMEMBERED_FOR;
-use crate::wire::Claim;
+use crate::wire::Profile;
 
 /// What is known about the age of a rival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,11 +24,11 @@ pub enum Age {
     Established,
 }
 
-/// The last claim of one node.
+/// The last profile of one node.
 #[derive(Clone, Debug)]
 struct Sighting {
     name: String,
-    claim: Claim,
+    profile: Profile,
     age: Age,
     at: Instant,
 }
@@ -39,24 +39,24 @@ pub struct Rivals(BTreeMap<NodeId, Sighting>);
 
 impl Rivals {
     /// Notes what the node `name` of a rival has said about itself.
-    pub fn record(&mut self, name: &str, claim: &Claim, age: Age, now: Instant) {
+    pub fn record(&mut self, name: &str, profile: &Profile, age: Age, now: Instant) {
         self.0.retain(|_, sighting| sighting.is_recent(now));
-        self.0.remove(&claim.node);
+        self.0.remove(&profile.node);
         if self.0.len() < limits::VOTERS_MAX {
-            let (name, claim) = (name.to_owned(), claim.clone());
-            self.0.insert(claim.node, Sighting { name, claim, age, at: now });
+            let (name, profile) = (name.to_owned(), profile.clone());
+            self.0.insert(profile.node, Sighting { name, profile, age, at: now });
         }
     }
 
     /// Returns the name of a node that serves.
     pub fn serving(&self, now: Instant) -> Option<&str> {
-        let found = self.0.values().find(|it| it.is_recent(now) && it.claim.serves)?;
+        let found = self.0.values().find(|it| it.is_recent(now) && it.profile.serves)?;
         Some(&found.name)
     }
 
     /// Returns the highest revision above `own` up to which a rival may have issued tokens.
     pub fn revision_ahead(&self, own: Revision, now: Instant) -> Option<Revision> {
-        let has_served = |it: &&Sighting| it.age == Age::Established || it.claim.serves;
+        let has_served = |it: &&Sighting| it.age == Age::Established || it.profile.serves;
         let recent = self.0.values().filter(|it| it.is_recent(now));
         recent.filter(has_served).map(Sighting::revision).max().filter(|highest| *highest > own)
     }
@@ -77,7 +77,7 @@ impl Sighting {
     }
 
     fn revision(&self) -> Revision {
-        self.claim.position.map(|position| position.revision).unwrap_or_default()
+        self.profile.position.map(|position| position.revision).unwrap_or_default()
     }
 }
 
@@ -86,13 +86,13 @@ mod tests {
     use quorumd_base::{Boot, ClusterId, Epoch, Index, Term};
 
     use super::*;
-    use crate::wire::{ClaimedState, FORMAT, Position};
+    use crate::wire::{Affiliation, FORMAT, Position};
 
     const OWN: Revision = Revision(1_000);
 
-    fn says(serves: bool, applied: u64) -> Claim {
+    fn says(serves: bool, applied: u64) -> Profile {
         let (term, index, revision) = (Term(1), Index(applied), Revision(2_000 + applied));
-        let state = ClaimedState::Member {
+        let state = Affiliation::Member {
             cluster: ClusterId(9),
             term,
             last_term: term,
@@ -100,14 +100,14 @@ mod tests {
             membership: Index(0),
         };
         let position = Some(Position { index, term, checksum: None, epoch: Epoch(1), revision });
-        Claim { position, serves, ..Claim::new(NodeId(1), Boot(1), FORMAT, state) }
+        Profile { position, serves, ..Profile::new(NodeId(1), Boot(1), FORMAT, state) }
     }
 
-    /// Returns whether the rival serves after these claims, and whether its numbers are ahead.
-    fn verdict(age: Age, claims: &[Claim]) -> (bool, bool) {
+    /// Returns whether the rival serves after these profiles, and whether its numbers are ahead.
+    fn verdict(age: Age, profiles: &[Profile]) -> (bool, bool) {
         let (mut rivals, now) = (Rivals::default(), Instant::ZERO);
-        for claim in claims {
-            rivals.record("q1", claim, age, now);
+        for profile in profiles {
+            rivals.record("q1", profile, age, now);
         }
         (rivals.serving(now).is_some(), rivals.revision_ahead(OWN, now).is_some())
     }

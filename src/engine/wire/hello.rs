@@ -51,7 +51,7 @@ pub struct Hello {
     /// two nodes have the same name.
     pub to_node: Option<NodeId>,
     /// The dialer's incarnation, boot, format and cluster.
-    pub claim: Claim,
+    pub profile: Profile,
     /// Set if the dialer has found another cluster at the addresses of its `voters`.
     pub overlap: Option<Overlap>,
 }
@@ -74,7 +74,7 @@ impl Overlap {
 
 /// A statement of a node about its program and its data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct Profile {
     /// The incarnation of the node.
     pub node: NodeId,
     /// The number of starts of the data directory.
@@ -82,12 +82,12 @@ pub struct Claim {
     /// The newest format that the node can read.
     pub format: u32,
     /// The cluster to which the node belongs, if any.
-    pub state: ClaimedState,
+    pub state: Affiliation,
     /// The last entry that the node has applied.
     pub position: Option<Position>,
     /// Set by a voter that has not caught up since its start.
     pub absence: Option<Absence>,
-    /// The node's wall clock when it made the claim.
+    /// The node's wall clock when it made the profile.
     pub clock: Option<WallMillis>,
     /// True if the node has a list of `voters`.
     pub has_voter_list: bool,
@@ -102,9 +102,9 @@ pub struct Claim {
     pub recovery: Option<RecoveryReport>,
 }
 
-impl Claim {
-    /// Returns the claim of a node that has not loaded its state.
-    pub fn new(node: NodeId, boot: Boot, format: u32, state: ClaimedState) -> Self {
+impl Profile {
+    /// Returns the profile of a node that has not loaded its state.
+    pub fn new(node: NodeId, boot: Boot, format: u32, state: Affiliation) -> Self {
         Self {
             node,
             boot,
@@ -142,7 +142,7 @@ pub struct Position {
 pub struct Absence {
     /// When it last had one, according to its data directory.
     pub since: WallMillis,
-    /// When it made the claim.
+    /// When it made the profile.
     pub until: WallMillis,
 }
 
@@ -167,9 +167,9 @@ pub struct RecoveryReport {
     pub start_age: Span,
 }
 
-/// The part of a [`Claim`] that depends on whether the node belongs to a cluster.
+/// The part of a [`Profile`] that depends on whether the node belongs to a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ClaimedState {
+pub enum Affiliation {
     /// The data directory is new: the node does not belong to a cluster yet.
     Blank {
         /// A hash of the members that the configuration file lists, sorted. It must be the same on
@@ -233,14 +233,14 @@ impl Genesis {
 pub enum HelloAnswer {
     /// The connection is accepted.
     Accepted {
-        /// The claim of the responding node.
-        claim: Claim,
+        /// The profile of the responding node.
+        profile: Profile,
     },
     /// The responding node is blank: it does not belong to a cluster yet. If the dialer is a
-    /// member, it learns from the claim which incarnation to add.
+    /// member, it learns from the profile which incarnation to add.
     Blank {
-        /// The claim of the responding node.
-        claim: Claim,
+        /// The profile of the responding node.
+        profile: Profile,
     },
     /// The identity of the cluster. A member sends it to a blank dialer that is in the committed
     /// configuration.
@@ -250,8 +250,8 @@ pub enum HelloAnswer {
     /// Replaces the refusal `ClusterIdentity` if the hello's overlap names most voters of the
     /// responding cluster, or if a probe comes from a cluster that this node was recovered from.
     Rival {
-        /// The claim of the responding node.
-        claim: Claim,
+        /// The profile of the responding node.
+        profile: Profile,
     },
 }
 
@@ -352,12 +352,12 @@ message! {
         2 cluster_name: 1..=limits::NODE_NAME_BYTES_MAX,
         3 name: 1..=limits::NODE_NAME_BYTES_MAX,
         4 to_name: 1..=limits::NODE_NAME_BYTES_MAX,
-        5 claim,
+        5 profile,
         6 to_node,
         7 overlap,
     }
     Overlap { 1 first_epoch, 2 names: (1..=limits::VOTERS_MAX, 1..=limits::NODE_NAME_BYTES_MAX) }
-    Claim, checked by check_claim {
+    Profile, checked by check_claim {
         1 node,
         2 boot,
         3 format,
@@ -386,7 +386,7 @@ message! {
 }
 
 one_of! {
-    ClaimedState {
+    Affiliation {
         4 Blank { 1 members_digest: Fixed::<64> },
         5 Member {
             1 cluster,
@@ -397,11 +397,11 @@ one_of! {
         },
     }
     HelloAnswer {
-        1 Accepted { 1 claim },
-        2 Blank(claim),
+        1 Accepted { 1 profile },
+        2 Blank(profile),
         3 Genesis(0),
         4 Refused(0),
-        5 Rival(claim),
+        5 Rival(profile),
     }
 }
 
@@ -424,11 +424,11 @@ codes! {
     }
 }
 
-fn check_claim(claim: Claim) -> Result<Claim, WireError> {
-    match claim.state {
-        ClaimedState::Member { term, last_term, .. } if last_term > term => {
+fn check_claim(profile: Profile) -> Result<Profile, WireError> {
+    match profile.state {
+        Affiliation::Member { term, last_term, .. } if last_term > term => {
             Err(WireError::Malformed("a last entry of a later term"))
         }
-        _ => Ok(claim),
+        _ => Ok(profile),
     }
 }

@@ -88,8 +88,8 @@ pub use frame::{
     read_join_answer, read_join_request,
 };
 pub use hello::{
-    Absence, Claim, ClaimedState, FORMAT, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal,
-    LinkClass, Overlap, Position, RecoveryReport,
+    Absence, Affiliation, FORMAT, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
+    Overlap, Position, Profile, RecoveryReport,
 };
 pub use join::{Admission, JoinAnswer, JoinRefusal, JoinRequest, JoinWithToken};
 pub use learner_change::LearnerChange;

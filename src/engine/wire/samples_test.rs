@@ -9,9 +9,9 @@ use quorumd_base::{
 };
 
 use super::{
-    ChangeReport, Claim, ClaimedState, DigestReport, ForwardRefusal, ForwardedCommand, Genesis,
-    Hello, HelloAnswer, HelloRefusal, KeepaliveAnswer, KeepaliveRequest, LinkClass, MembersAction,
-    MembersAnswer, MembersRefusal, MembersReply, MembersRequest, Newcomer, PeerMessage,
+    Affiliation, ChangeReport, DigestReport, ForwardRefusal, ForwardedCommand, Genesis, Hello,
+    HelloAnswer, HelloRefusal, KeepaliveAnswer, KeepaliveRequest, LinkClass, MembersAction,
+    MembersAnswer, MembersRefusal, MembersReply, MembersRequest, Newcomer, PeerMessage, Profile,
     SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal, StoredRow, WantedMembers,
     encode_command, encode_row, encode_row_key,
 };
@@ -515,12 +515,12 @@ pub(crate) fn meta(rng: &mut Rng) -> Meta {
     }
 }
 
-fn claim(rng: &mut Rng) -> Claim {
+fn profile(rng: &mut Rng) -> Profile {
     let state = if rng.chance(1, 2) {
-        ClaimedState::Blank { members_digest: number(rng) }
+        Affiliation::Blank { members_digest: number(rng) }
     } else {
         let term = number(rng);
-        ClaimedState::Member {
+        Affiliation::Member {
             cluster: ClusterId(number(rng)),
             term: Term(term),
             last_term: Term(rng.between(0, term)),
@@ -528,7 +528,7 @@ fn claim(rng: &mut Rng) -> Claim {
             membership: Index(number(rng)),
         }
     };
-    Claim::new(NodeId(number(rng)), Boot(number(rng)), rng.next_u64() as u32, state)
+    Profile::new(NodeId(number(rng)), Boot(number(rng)), rng.next_u64() as u32, state)
 }
 
 pub(crate) fn hello(rng: &mut Rng) -> Hello {
@@ -538,15 +538,15 @@ pub(crate) fn hello(rng: &mut Rng) -> Hello {
         name: text(rng, 1, 253),
         to_name: text(rng, 1, 253),
         to_node: maybe(rng, |rng| NodeId(number(rng).max(1))),
-        claim: claim(rng),
+        profile: profile(rng),
         overlap: None,
     }
 }
 
 pub(crate) fn hello_answer(rng: &mut Rng) -> HelloAnswer {
     match rng.below(4) {
-        0 => HelloAnswer::Accepted { claim: claim(rng) },
-        1 => HelloAnswer::Blank { claim: claim(rng) },
+        0 => HelloAnswer::Accepted { profile: profile(rng) },
+        1 => HelloAnswer::Blank { profile: profile(rng) },
         2 => HelloAnswer::Genesis(genesis(rng)),
         _ => HelloAnswer::Refused(*pick(
             rng,

@@ -355,10 +355,10 @@ fn format_5(line: &mut impl FnMut(&str, &[u8])) {
 fn format_6(line: &mut impl FnMut(&str, &[u8])) {
     let (index, term, epoch, revision) = (Index(8), Term(2), Epoch(5), Revision(9));
     let mut hello = samples::hello(&mut Rng::new(1));
-    hello.claim.position =
+    hello.profile.position =
         Some(super::Position { index, term, checksum: Some(0), epoch, revision });
-    hello.claim.absence = Some(super::Absence { since: WallMillis(3), until: WallMillis(4) });
-    hello.claim.has_voter_list = true;
+    hello.profile.absence = Some(super::Absence { since: WallMillis(3), until: WallMillis(4) });
+    hello.profile.has_voter_list = true;
     hello.overlap = Some(super::Overlap { first_epoch: epoch, names: vec!["a".to_owned()] });
     line("hello", &encode_hello(&hello));
     line("frame", &encode_frame(&PeerMessage::HistoryLost { index }));
@@ -381,8 +381,8 @@ fn format_6(line: &mut impl FnMut(&str, &[u8])) {
 
 /// Format 9.
 fn recoveries(line: &mut impl FnMut(&str, &[u8])) {
-    let mut claim = samples::hello(&mut Rng::new(1)).claim;
-    claim.recovery = Some(super::RecoveryReport {
+    let mut profile = samples::hello(&mut Rng::new(1)).profile;
+    profile.recovery = Some(super::RecoveryReport {
         member: NodeId(2),
         boot: quorumd_base::Boot(3),
         last_term: Term(4),
@@ -392,14 +392,14 @@ fn recoveries(line: &mut impl FnMut(&str, &[u8])) {
         started_at: quorumd_base::WallMillis(7),
         start_age: Span::from_secs(2),
     });
-    line("hello-answer", &encode_hello_answer(&super::HelloAnswer::Rival { claim }));
+    line("hello-answer", &encode_hello_answer(&super::HelloAnswer::Rival { profile }));
 }
 
 /// Format 8.
 fn rivals(line: &mut impl FnMut(&str, &[u8])) {
-    let mut claim = samples::hello(&mut Rng::new(1)).claim;
-    claim.serves = true;
-    line("hello-answer", &encode_hello_answer(&super::HelloAnswer::Rival { claim }));
+    let mut profile = samples::hello(&mut Rng::new(1)).profile;
+    profile.serves = true;
+    line("hello-answer", &encode_hello_answer(&super::HelloAnswer::Rival { profile }));
 }
 
 /// Format 7.
@@ -408,7 +408,7 @@ fn wait_for_restore(line: &mut impl FnMut(&str, &[u8])) {
 
     let rng = &mut Rng::new(1);
     let mut hello = samples::hello(rng);
-    hello.claim.awaits_restore = true;
+    hello.profile.awaits_restore = true;
     line("hello", &encode_hello(&hello));
 
     let genesis = Genesis {
@@ -427,7 +427,7 @@ fn wait_for_restore(line: &mut impl FnMut(&str, &[u8])) {
 /// Format 9.
 fn requested_bootstrap(line: &mut impl FnMut(&str, &[u8])) {
     let mut hello = samples::hello(&mut Rng::new(1));
-    hello.claim.has_request = true;
+    hello.profile.has_request = true;
     line("hello", &encode_hello(&hello));
 }
 

@@ -50,7 +50,7 @@ pub use identity::{InvalidIdentity, ProcessIdentity};
 pub(crate) use open_files::priority_for_file;
 pub use open_files::{check_open_files, is_reserved_file};
 pub use process::{Found, Process};
-pub use quota::{Claim, Counted, Quota, Room};
+pub use quota::{Counted, Quota, QuotaShare, Room};
 pub use resource::percent_decoded;
 pub use shared_ids::SharedIds;
 pub use target::TargetError;

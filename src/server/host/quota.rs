@@ -37,7 +37,7 @@ pub struct Quota {
     pub counted: Counted,
     /// For each account that has been checked, the amount that unanswered requests may add.
     pending: Mutex<BTreeMap<Account, Pending>>,
-    claim_ended: Notify,
+    share_ended: Notify,
 }
 
 /// The user whose use is counted. `None` for keys, which all users of a rule share.
@@ -46,9 +46,9 @@ type Account = Option<u32>;
 /// What the requests of one account may still add.
 #[derive(Debug, Default)]
 struct Pending {
-    /// The sum of the current claims.
-    claimed: u64,
-    /// The sum of all claims that have ever ended without an outcome.
+    /// The sum of the current shares.
+    taken: u64,
+    /// The sum of all shares that have ever ended without an outcome.
     abandoned: u64,
     /// The part of `abandoned` that has been applied by now, or never will be.
     settled: u64,
@@ -72,7 +72,7 @@ pub enum Room {
     /// The request adds nothing.
     NotNeeded,
     /// The request fits.
-    Claimed(Claim),
+    Taken(QuotaShare),
     /// Whether the request fits depends on the outcomes of other requests.
     Undecided,
     /// The request does not fit.
@@ -85,29 +85,29 @@ pub enum Room {
 /// A request's share of a quota. If it is dropped without an outcome, it still counts, because
 /// the write may yet be applied.
 #[derive(Debug)]
-pub struct Claim {
+pub struct QuotaShare {
     quota: Arc<Quota>,
     account: Account,
     amount: u64,
     has_outcome: bool,
 }
 
-impl Claim {
-    /// Ends the claim of a request that this node has applied.
+impl QuotaShare {
+    /// Ends the share of a request that this node has applied.
     pub(crate) fn finish(mut self) {
         self.has_outcome = true;
     }
 }
 
-impl Drop for Claim {
+impl Drop for QuotaShare {
     fn drop(&mut self) {
         let mut accounts = lock(&self.quota.pending);
         let pending = accounts.entry(self.account).or_default();
-        pending.claimed -= self.amount;
+        pending.taken -= self.amount;
         if !self.has_outcome {
             pending.abandoned += self.amount;
         }
-        self.quota.claim_ended.notify_waiters();
+        self.quota.share_ended.notify_waiters();
     }
 }
 
@@ -171,12 +171,12 @@ impl Quota {
             max,
             counted,
             pending: Mutex::default(),
-            claim_ended: Notify::new(),
+            share_ended: Notify::new(),
         })
     }
 
     /// Checks an operation that the user `uid` is about to submit on `node`.
-    pub fn claim(
+    pub fn take_share(
         self: &Arc<Self>,
         machine: &StateMachine,
         node: NodeId,
@@ -199,7 +199,7 @@ impl Quota {
         let free = (self.max + self.reserve(priority, operation)).saturating_sub(used);
         let mut accounts = lock(&self.pending);
         let pending = accounts.entry(account).or_default();
-        let undecided = pending.claimed + pending.abandoned - pending.settled;
+        let undecided = pending.taken + pending.abandoned - pending.settled;
         if undecided + amount > free {
             if undecided > 0 {
                 return Room::Undecided;
@@ -211,18 +211,18 @@ impl Quota {
             }
         }
 
-        pending.claimed += amount;
-        Room::Claimed(Claim { quota: self.clone(), account, amount, has_outcome: false })
+        pending.taken += amount;
+        Room::Taken(QuotaShare { quota: self.clone(), account, amount, has_outcome: false })
     }
 
-    /// Returns a mark for [`settle`](Self::settle) if claims without an outcome count for a user.
+    /// Returns a mark for [`settle`](Self::settle) if shares without an outcome count for a user.
     pub(crate) fn unsettled(&self, uid: u32) -> Option<u64> {
         let accounts = lock(&self.pending);
         let pending = accounts.get(&self.account(uid))?;
         (pending.abandoned > pending.settled).then_some(pending.abandoned)
     }
 
-    /// Stops counting the claims up to `mark`, because this node has applied a later write.
+    /// Stops counting the shares up to `mark`, because this node has applied a later write.
     pub(crate) fn settle(&self, uid: u32, mark: u64) {
         lock(&self.pending)
             .entry(self.account(uid))
@@ -253,9 +253,9 @@ impl Quota {
         }
     }
 
-    /// Resolves when a claim ends after this call.
-    pub fn claim_ended(&self) -> Notified<'_> {
-        self.claim_ended.notified()
+    /// Resolves when a share ends after this call.
+    pub fn share_ended(&self) -> Notified<'_> {
+        self.share_ended.notified()
     }
 
     /// Returns the amount that is closest to the limit, and its user. The users of a rule that

@@ -83,9 +83,9 @@ impl Node {
 
         let mut is_other = false;
         for response in dials.join_all().await.into_iter().flatten() {
-            if let HelloAnswer::Rival { claim } = &response {
+            if let HelloAnswer::Rival { profile } = &response {
                 let rivals = &mut introducer.peer_auth.encounters().rivals;
-                rivals.record(name, claim, Age::MayBeNew, Clock.instant());
+                rivals.record(name, profile, Age::MayBeNew, Clock.instant());
             }
             is_other |= matches!(
                 response,

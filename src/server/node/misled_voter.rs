@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorumd_engine::replica::Role;
 use quorumd_engine::split_brain::rivals::Age;
-use quorumd_engine::wire::{Claim, HelloAnswer};
+use quorumd_engine::wire::{HelloAnswer, Profile};
 
 use super::{Clock, Node, sleep_at_most};
 use crate::peer::{Origin, identify};
@@ -22,15 +22,16 @@ impl Node {
             let Some(name) = self.encounters().misled.get(Clock.instant()).cloned() else {
                 continue;
             };
-            if let Some(claim) = self.probe_unlinked(&name).await {
+            if let Some(profile) = self.probe_unlinked(&name).await {
                 let rivals = &mut self.shared.introducer.peer_auth.encounters().rivals;
-                rivals.record(&name, &claim, Age::Established, Clock.instant());
+                rivals.record(&name, &profile, Age::Established, Clock.instant());
             }
         }
     }
 
-    /// Returns the claim of a member that cannot be following this node, although this node leads.
-    async fn probe_unlinked(&self, name: &str) -> Option<Claim> {
+    /// Returns the profile of a member that cannot be following this node, although this node
+    /// leads.
+    async fn probe_unlinked(&self, name: &str) -> Option<Profile> {
         let status = self.status();
         let member = status.replica.members.iter().find(|member| member.name == name)?;
         let is_apart = || {
@@ -46,7 +47,7 @@ impl Node {
         let mut hello = introducer.hello(name);
         hello.to_node = Some(member.node);
         match identify(&introducer.tls.current(), socket, Origin::Stated, &hello).await {
-            Ok((HelloAnswer::Accepted { claim }, _)) if is_apart() => Some(claim),
+            Ok((HelloAnswer::Accepted { profile }, _)) if is_apart() => Some(profile),
             _ => None,
         }
     }

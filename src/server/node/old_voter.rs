@@ -73,8 +73,8 @@ impl Node {
 
         let mut hello = introducer.hello(&member.name);
         hello.to_node = Some(node);
-        hello.claim =
-            introducer.peer_auth.encounters().reports.testify(hello.claim, Clock.host_time());
+        hello.profile =
+            introducer.peer_auth.encounters().reports.testify(hello.profile, Clock.host_time());
         let identified =
             identify(&introducer.tls.current(), socket, Origin::Recorded, &hello).await;
         identified.ok().map(|(response, _)| response)

@@ -144,16 +144,16 @@ impl Probe {
         let self_probe = &introducer.peer_auth.self_probe;
         let mut hello = introducer.hello(&self.member.name);
         hello.to_node = Some(self.incarnation);
-        hello.claim.boot = Boot(random_u64() >> 1);
+        hello.profile.boot = Boot(random_u64() >> 1);
 
-        lock(&self_probe.under_way).insert(hello.claim.boot);
+        lock(&self_probe.under_way).insert(hello.profile.boot);
         let response = identify(&introducer.tls.current(), socket, origin, &hello).await;
-        if !lock(&self_probe.under_way).remove(&hello.claim.boot) {
+        if !lock(&self_probe.under_way).remove(&hello.profile.boot) {
             return Some(Daemon::This);
         }
         match response {
-            Ok((HelloAnswer::Accepted { claim }, _)) => {
-                Some(Daemon::Other { boot: claim.boot, ip })
+            Ok((HelloAnswer::Accepted { profile }, _)) => {
+                Some(Daemon::Other { boot: profile.boot, ip })
             }
             Err(PeerError::Alert(_) | PeerError::Fault(CertificateExpired | CertificateIssuer)) => {
                 Some(Daemon::Unauthenticated { ip })

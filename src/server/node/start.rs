@@ -12,7 +12,7 @@ use quorumd_engine::state::{Row, StateMachine};
 use quorumd_engine::storage::{
     Identity, RaftStore, RecoveredLog, StateStore, check, finish_install,
 };
-use quorumd_engine::wire::{Claim, ClaimedState, Genesis};
+use quorumd_engine::wire::{Affiliation, Genesis, Profile};
 use quorumd_support::os::{create_directories, random_u64};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -127,7 +127,7 @@ impl Node {
 
 fn bootstrap(options: &Options, mode: &StartMode, known_peers: &KnownPeers) -> Bootstrap {
     let (name, seeds, rng) = (options.name.clone(), options.seeds.clone(), Rng::new(random_u64()));
-    Bootstrap::new(name, seeds, mode.clone(), known_peers.claim(), rng, Clock.instant())
+    Bootstrap::new(name, seeds, mode.clone(), known_peers.profile(), rng, Clock.instant())
 }
 
 /// Returns the identity of the cluster that a blank node joins or creates.
@@ -231,15 +231,15 @@ fn voters(log: &RecoveredLog) -> BTreeSet<String> {
 }
 
 fn first_known_peers(options: &Options, mode: &StartMode, log: &RecoveredLog) -> KnownPeers {
-    let claim = |state| Claim::new(log.identity.node, log.boot, options.replica.format, state);
+    let profile = |state| Profile::new(log.identity.node, log.boot, options.replica.format, state);
 
     match &log.genesis {
-        None => KnownPeers::blank(mode.blank_state(&options.seeds, claim)),
+        None => KnownPeers::blank(mode.blank_state(&options.seeds, profile)),
         Some(genesis) => {
             let last = log.entries.last();
             let (last_term, last_index) =
                 last.map_or((log.cut.term, log.cut.index), |entry| (entry.term, entry.index));
-            let state = ClaimedState::Member {
+            let state = Affiliation::Member {
                 cluster: genesis.cluster,
                 term: log.hard_state.term,
                 last_term,
@@ -250,7 +250,7 @@ fn first_known_peers(options: &Options, mode: &StartMode, log: &RecoveredLog) ->
             let membership =
                 log.cut.membership.clone().unwrap_or_else(|| genesis.membership.clone());
             KnownPeers::member(
-                claim(state),
+                profile(state),
                 genesis.clone(),
                 (Index(0), membership),
                 log.marks.clone(),

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use quorumd_base::{Feature, NodeId, lock};
-use quorumd_engine::wire::{Claim, LinkDecoder, LinkFrame};
+use quorumd_engine::wire::{LinkDecoder, LinkFrame, Profile};
 use quorumd_support::when_woken::when_woken;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, mpsc};
@@ -100,23 +100,23 @@ impl Flow {
 }
 
 impl Connection {
-    /// Creates a connection with the node that has made `claim`.
+    /// Creates a connection with the node that has made `profile`.
     /// `received` are the bytes after the hello or its response, and `unsent` is written before
     /// anything else.
     pub(super) fn new(
-        claim: &Claim,
+        profile: &Profile,
         stream: SharedStream,
         received: BytesMut,
         unsent: BytesMut,
     ) -> Self {
         let monitor = Arc::new(Monitor::new(stream.clone()));
         let (reader, writer) = (stream.clone(), stream);
-        let (node, decoder) = (claim.node, LinkDecoder::default());
+        let (node, decoder) = (profile.node, LinkDecoder::default());
         let last_read = (!received.is_empty()).then(Instant::now);
         let receiving =
             Receiving { node, reader, decoder, received, read_bytes: READ_BYTES_FIRST, last_read };
         let framer = Mutex::new(Framer::new(Instant::now()));
-        let is_probed = Feature::SilentLinks.is_in(claim.format);
+        let is_probed = Feature::SilentLinks.is_in(profile.format);
         let flow = Flow { framer, changed: Notify::new(), monitor, is_probed };
         Self { receiving, writer, unsent, flow }
     }

@@ -7,12 +7,12 @@ use std::time::SystemTime;
 
 use quorumd_base::NodeId;
 use quorumd_base::limits::{HANDSHAKES_MAX, HANDSHAKES_PER_ADDRESS_MAX};
-use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal};
+use quorumd_engine::wire::{Hello, HelloAnswer, HelloRefusal, Profile};
 use tokio::net::TcpSocket;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::harness::{Cluster, DEADLINE, TestPeerAuth, claim, credentials, node};
+use super::harness::{Cluster, DEADLINE, TestPeerAuth, credentials, node, profile};
 use super::{Inbound, Links, Options, PeerAuth, join_queue};
 use crate::pki::LiveTls;
 
@@ -20,8 +20,8 @@ use crate::pki::LiveTls;
 struct Stranger(mpsc::UnboundedSender<()>);
 
 impl PeerAuth for Stranger {
-    fn claim(&self) -> Claim {
-        claim(node(9))
+    fn profile(&self) -> Profile {
+        profile(node(9))
     }
 
     fn answer_hello(&self, _: &Hello) -> HelloAnswer {
@@ -39,8 +39,8 @@ impl PeerAuth for Stranger {
 struct Alpha(AtomicUsize);
 
 impl PeerAuth for Alpha {
-    fn claim(&self) -> Claim {
-        claim(node(1))
+    fn profile(&self) -> Profile {
+        profile(node(1))
     }
 
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer {

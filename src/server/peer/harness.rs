@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorumd_base::{Boot, Index, NodeId, ReadContext, Term};
 use quorumd_engine::raft::{Body, Entry, Message, Payload};
 use quorumd_engine::wire::{
-    Claim, FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass, PeerMessage, SnapshotChunk,
+    FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass, PeerMessage, Profile, SnapshotChunk,
     SnapshotMessage, StoredRow,
 };
 use tokio::sync::mpsc;
@@ -27,12 +27,12 @@ pub(super) const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Responds to hellos from a fixed list of members.
 pub(super) struct TestPeerAuth {
-    claim: Claim,
+    profile: Profile,
     members: BTreeMap<String, NodeId>,
     /// The class of each hello that was checked. Second connections are not checked.
     classes: Arc<Mutex<Vec<LinkClass>>>,
     rolled_back: Arc<Mutex<Vec<String>>>,
-    /// The peers whose claims must have the same state as that of this node.
+    /// The peers whose profiles must have the same state as that of this node.
     marks: Arc<Mutex<Vec<NodeId>>>,
 }
 
@@ -42,7 +42,7 @@ impl TestPeerAuth {
             .map(|(name, number)| (name.to_owned(), node(number)));
         let members = BTreeMap::from(members);
         TestPeerAuth {
-            claim: claim(members[name]),
+            profile: profile(members[name]),
             members,
             classes: Arc::default(),
             rolled_back: Arc::default(),
@@ -52,27 +52,27 @@ impl TestPeerAuth {
 }
 
 impl PeerAuth for TestPeerAuth {
-    fn claim(&self) -> Claim {
-        self.claim.clone()
+    fn profile(&self) -> Profile {
+        self.profile.clone()
     }
 
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
         self.classes.lock().unwrap().push(hello.class);
         match self.members.get(&hello.name) {
             None => HelloAnswer::Refused(HelloRefusal::Unknown),
-            Some(node) if *node != hello.claim.node => {
+            Some(node) if *node != hello.profile.node => {
                 HelloAnswer::Refused(HelloRefusal::Incarnation)
             }
-            Some(_) if self.marks().exceed(&hello.claim) => {
+            Some(_) if self.marks().exceed(&hello.profile) => {
                 HelloAnswer::Refused(HelloRefusal::RolledBack)
             }
-            Some(_) => HelloAnswer::Accepted { claim: self.claim() },
+            Some(_) => HelloAnswer::Accepted { profile: self.profile() },
         }
     }
 
     fn marks(&self) -> Marks {
-        let (marked, state) = (self.marks.lock().unwrap().clone(), self.claim().state);
-        Marks::new(move |claim| claim.state != state && marked.contains(&claim.node))
+        let (marked, state) = (self.marks.lock().unwrap().clone(), self.profile().state);
+        Marks::new(move |profile| profile.state != state && marked.contains(&profile.node))
     }
 
     fn peer_rolled_back(&self, name: &str) {
@@ -81,11 +81,11 @@ impl PeerAuth for TestPeerAuth {
 
     fn accept_answer(&self, name: &str, response: &HelloAnswer) -> Result<NodeId, HelloRefusal> {
         match response {
-            HelloAnswer::Accepted { claim } if self.marks().exceed(claim) => {
+            HelloAnswer::Accepted { profile } if self.marks().exceed(profile) => {
                 Err(HelloRefusal::RolledBack)
             }
-            HelloAnswer::Accepted { claim, .. } if self.members[name] == claim.node => {
-                Ok(claim.node)
+            HelloAnswer::Accepted { profile, .. } if self.members[name] == profile.node => {
+                Ok(profile.node)
             }
             HelloAnswer::Refused(refusal) => Err(*refusal),
             _ => Err(HelloRefusal::NotReady),
@@ -93,9 +93,9 @@ impl PeerAuth for TestPeerAuth {
     }
 }
 
-pub(super) fn claim(node: NodeId) -> Claim {
+pub(super) fn profile(node: NodeId) -> Profile {
     let state = crate::fixtures::member_state();
-    Claim::new(node, Boot(1), FORMAT, state)
+    Profile::new(node, Boot(1), FORMAT, state)
 }
 
 pub(super) fn node(number: u64) -> NodeId {
@@ -132,10 +132,10 @@ impl Cluster {
     }
 
     /// Starts a node that is another boot, or reads another format, than the others.
-    pub(super) fn start_claiming(&self, name: &str, claim: Claim) -> Node {
+    pub(super) fn start_claiming(&self, name: &str, profile: Profile) -> Node {
         let credentials = credentials(&self.authority, name, &[&self.authority], SystemTime::now());
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
-        let peer_auth = TestPeerAuth { claim, ..TestPeerAuth::of(name) };
+        let peer_auth = TestPeerAuth { profile, ..TestPeerAuth::of(name) };
         Node::start(peer_auth, &credentials, Options::new("blue", name, 7), socket, 1_024)
     }
 
@@ -196,7 +196,7 @@ pub(super) fn hello(name: &str, number: u64) -> Hello {
         name: name.to_owned(),
         to_name: "alpha".to_owned(),
         to_node: None,
-        claim: claim(node(number)),
+        profile: profile(node(number)),
         overlap: None,
     }
 }

@@ -4,12 +4,12 @@
 //! protocol versions. [`PeerAuth`] decides whether a node with a proven name is a member. A
 //! connection that fails leaves no state behind.
 //!
-//! A claim can be delayed for any time, for example while one side is paused. Meanwhile, its sender
-//! may acknowledge entries on another connection, enter a new term or restart, and the claim then
-//! looks rolled back. So each side notes its marks before the other one can have made its claim: a
-//! dialer before it sends the hello, and a listener before its part of the TLS handshake. Only a
-//! claim that is older than those marks shows a rollback. Any other is *overtaken*, and gets no
-//! link either, but the next attempt decides.
+//! A profile can be delayed for any time, for example while one side is paused. Meanwhile, its
+//! sender may acknowledge entries on another connection, enter a new term or restart, and the
+//! profile then looks rolled back. So each side notes its marks before the other one can have made
+//! its profile: a dialer before it sends the hello, and a listener before its part of the TLS
+//! handshake. Only a claim that is older than those marks shows a rollback. Any other is
+//! *overtaken*, and gets no link either, but the next attempt decides.
 
 use std::io;
 use std::net::IpAddr;
@@ -232,7 +232,7 @@ pub(super) async fn exchange_hello(
         name: shared.options.name.clone(),
         to_name: peer.name.clone(),
         to_node: Some(peer.node),
-        claim: shared.peer_auth.claim(),
+        profile: shared.peer_auth.profile(),
         overlap: None,
     };
     let marks = shared.peer_auth.marks();
@@ -252,8 +252,8 @@ pub(super) async fn exchange_hello(
     let silent_for = link.and_then(|link| link.silent_for());
 
     // The peer's address may lead to a copy, for example if the copy has registered the DNS name.
-    if let HelloAnswer::Accepted { claim } = &response
-        && peer.incumbent().is_some_and(|it| !it.yields_to(claim.boot, route.origin, silent_for))
+    if let HelloAnswer::Accepted { profile } = &response
+        && peer.incumbent().is_some_and(|it| !it.yields_to(profile.boot, route.origin, silent_for))
     {
         peer.resolve(Conflict::OtherBoot);
         return Err(PeerFault::SecondDaemon.into());
@@ -261,8 +261,8 @@ pub(super) async fn exchange_hello(
 
     let node = match &response {
         // The link has proved that the peer is a member. Its acknowledgements there may overtake
-        // this response, so the claim in the response says nothing.
-        HelloAnswer::Accepted { claim, .. } if class == LinkClass::Bulk => claim.node,
+        // this response, so the profile in the response says nothing.
+        HelloAnswer::Accepted { profile, .. } if class == LinkClass::Bulk => profile.node,
         response => check_response(&*shared.peer_auth, &peer.name, response, &marks)?,
     };
     if node != peer.node {
@@ -270,14 +270,14 @@ pub(super) async fn exchange_hello(
         // first one.
         return Err(PeerFault::HelloRefused(HelloRefusal::Incarnation).into());
     }
-    let HelloAnswer::Accepted { claim } = &response else {
+    let HelloAnswer::Accepted { profile } = &response else {
         return Err(PeerFault::HelloRefused(HelloRefusal::NotReady).into());
     };
     if route.origin != Origin::Seen {
         *lock(&peer.listens_at) = Some(ip);
     }
-    let remote = Remote { boot: claim.boot, ip };
-    let connection = Connection::new(claim, stream, received, BytesMut::new());
+    let remote = Remote { boot: profile.boot, ip };
+    let connection = Connection::new(profile, stream, received, BytesMut::new());
     Ok(Accepted { connection, verified, remote, dialed_by: End::ThisNode })
 }
 
@@ -291,8 +291,8 @@ fn check_response(
     let refusal = match (peer_auth.accept_answer(name, response), response) {
         (_, HelloAnswer::Refused(refusal)) => return Err(PeerError::Refused(refusal.general())),
         (Ok(node), _) => return Ok(node),
-        (Err(HelloRefusal::RolledBack), HelloAnswer::Accepted { claim })
-            if !marks.exceed(claim) =>
+        (Err(HelloRefusal::RolledBack), HelloAnswer::Accepted { profile })
+            if !marks.exceed(profile) =>
         {
             HelloRefusal::NotReady
         }
@@ -307,7 +307,7 @@ fn check_response(
 /// Returns true if a response may come from a daemon that shares only its name with `node`.
 fn may_be_other_incarnation(response: &HelloAnswer, node: NodeId) -> bool {
     match response {
-        HelloAnswer::Accepted { claim } => claim.node != node,
+        HelloAnswer::Accepted { profile } => profile.node != node,
         // After these refusals, another address could only lead to a copy that knows less.
         HelloAnswer::Refused(
             HelloRefusal::NotReady | HelloRefusal::RolledBack | HelloRefusal::NewerElsewhere,
@@ -427,7 +427,7 @@ async fn receive_hello(
     let mut buffer = BytesMut::new();
     let hello = first_frame(&mut stream, &mut buffer, read_hello).await?;
 
-    let remote = Remote { boot: hello.claim.boot, ip: from };
+    let remote = Remote { boot: hello.profile.boot, ip: from };
     let names = check_names(&shared.options, identity, &hello);
     let conflict = names.ok().and_then(|()| check_incumbent(shared, &hello, remote));
     let mut response = match names {
@@ -437,11 +437,11 @@ async fn receive_hello(
     };
 
     let looks_rolled_back = response == HelloAnswer::Refused(HelloRefusal::RolledBack);
-    let is_overtaken = looks_rolled_back && !marks.exceed(&hello.claim);
+    let is_overtaken = looks_rolled_back && !marks.exceed(&hello.profile);
     if looks_rolled_back && hello.class == LinkClass::Bootstrap {
-        // An introduction gets no link, and its claim is made before the TLS handshake.
+        // An introduction gets no link, and its profile is made before the TLS handshake.
         response =
-            check_addressee(&hello, HelloAnswer::Accepted { claim: shared.peer_auth.claim() });
+            check_addressee(&hello, HelloAnswer::Accepted { profile: shared.peer_auth.profile() });
     } else if is_overtaken {
         response = HelloAnswer::Refused(HelloRefusal::NotReady);
     } else if looks_rolled_back && conflict.is_none() {
@@ -450,10 +450,10 @@ async fn receive_hello(
     let encoded = encode_hello_answer(&locate_newer_data(shared, &hello, from, &response));
 
     if matches!(response, HelloAnswer::Accepted { .. }) && hello.class != LinkClass::Bootstrap {
-        let node = hello.claim.node;
+        let node = hello.profile.node;
         let name = hello.name;
         let stream = SharedStream::new(stream);
-        let connection = Connection::new(&hello.claim, stream, buffer, encoded.into());
+        let connection = Connection::new(&hello.profile, stream, buffer, encoded.into());
         let accepted = Accepted { connection, verified, remote, dialed_by: End::Peer };
         return Ok(Some(match hello.class {
             LinkClass::Bulk => Received::Bulk { node, name, accepted },
@@ -492,7 +492,7 @@ fn locate_newer_data(
     from: IpAddr,
     response: &HelloAnswer,
 ) -> HelloAnswer {
-    let listens_at = || *lock(&shared.peer(hello.claim.node, &hello.name)?.listens_at);
+    let listens_at = || *lock(&shared.peer(hello.profile.node, &hello.name)?.listens_at);
     let is_other_host = |ip| ip != from && Some(ip) != listens_at();
     let is_elsewhere = *response == HelloAnswer::Refused(HelloRefusal::RolledBack)
         && hello.class == LinkClass::Consensus
@@ -536,7 +536,7 @@ fn check_incumbent(shared: &LinkContext, hello: &Hello, dialer: Remote) -> Optio
     if hello.class != LinkClass::Consensus {
         return None;
     }
-    let peer = shared.peer(hello.claim.node, &hello.name)?;
+    let peer = shared.peer(hello.profile.node, &hello.name)?;
     let conflict = peer.incumbent()?.conflict(dialer, Instant::now())?;
     peer.resolve(conflict);
     Some(conflict)
@@ -544,7 +544,7 @@ fn check_incumbent(shared: &LinkContext, hello: &Hello, dialer: Remote) -> Optio
 
 /// Returns a refusal after which every release dials again, unless there is a more serious one.
 fn refuse_second_daemon(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
-    // The claim of an introduction is checked but not remembered. The higher boot of a copy would
+    // The profile of an introduction is checked but not remembered. The higher boot of a copy would
     // make the original look rolled back.
     let introduction = Hello { class: LinkClass::Bootstrap, to_node: None, ..hello.clone() };
     match check_addressee(hello, peer_auth.answer_hello(&introduction)) {
@@ -556,7 +556,7 @@ fn refuse_second_daemon(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer 
 fn authorize(peer_auth: &dyn PeerAuth, hello: &Hello) -> HelloAnswer {
     let response = match hello.class {
         // Used only while there is a link, which has proved that the dialer is a member.
-        LinkClass::Bulk => HelloAnswer::Accepted { claim: peer_auth.claim() },
+        LinkClass::Bulk => HelloAnswer::Accepted { profile: peer_auth.profile() },
         LinkClass::Bootstrap | LinkClass::Consensus => peer_auth.answer_hello(hello),
     };
     check_addressee(hello, response)
@@ -566,8 +566,8 @@ fn check_addressee(hello: &Hello, response: HelloAnswer) -> HelloAnswer {
     match response {
         // The hello is for another incarnation of this node. If this link were accepted, it would
         // replace the dialer's link to this incarnation.
-        HelloAnswer::Accepted { claim, .. }
-            if hello.to_node.is_some_and(|node| node != claim.node) =>
+        HelloAnswer::Accepted { profile, .. }
+            if hello.to_node.is_some_and(|node| node != profile.node) =>
         {
             HelloAnswer::Refused(HelloRefusal::WrongNode)
         }

@@ -145,7 +145,7 @@ async fn exchange_hello(
     opened: OpenedConnection,
     accepted: &mut mpsc::Receiver<Accepted>,
 ) -> Result<Accepted, PeerError> {
-    let is_smaller = shared.peer_auth.claim().node < peer.node;
+    let is_smaller = shared.peer_auth.profile().node < peer.node;
     let response = hello::exchange_hello(shared, peer, opened, LinkClass::Consensus);
     tokio::pin!(response);
     loop {

@@ -18,8 +18,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::harness::{
-    Cluster, DEADLINE, TestPeerAuth, append, chunk, claim, credentials, exchange, hello, message,
-    node,
+    Cluster, DEADLINE, TestPeerAuth, append, chunk, credentials, exchange, hello, message, node,
+    profile,
 };
 use super::{Inbound, Links, Options, PeerError, Target, introduce, join_queue};
 use crate::pki::LiveTls;
@@ -68,7 +68,7 @@ async fn accept_as_beta(
         }
         assert_ne!(stream.read_buf(&mut buffer).await.unwrap(), 0, "no hello");
     };
-    let response = HelloAnswer::Accepted { claim: claim(node(2)) };
+    let response = HelloAnswer::Accepted { profile: profile(node(2)) };
     stream.write_all(&encode_hello_answer(&response)).await.unwrap();
     stream.flush().await.unwrap();
     (hello.class, stream)
@@ -275,7 +275,7 @@ async fn an_introduction_is_answered_without_creating_a_link() {
         introduce(&cluster.tls("beta"), &alpha.target("alpha").address, &hello).await.unwrap();
     assert!(matches!(response, HelloAnswer::Accepted { .. }), "{response:?}");
 
-    hello.claim.node = node(77);
+    hello.profile.node = node(77);
     let response =
         introduce(&cluster.tls("beta"), &alpha.target("alpha").address, &hello).await.unwrap();
     assert_eq!(response, HelloAnswer::Refused(HelloRefusal::Incarnation));

@@ -1,4 +1,4 @@
-//! Tests that a claim which later messages have overtaken is not taken for a rollback, and that a
+//! Tests that a profile which later messages have overtaken is not taken for a rollback, and that a
 //! real rollback still is.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use quorumd_base::{Boot, Index};
 use quorumd_engine::wire::{
-    ClaimedState, Hello, HelloAnswer, HelloRefusal, LinkClass, encode_hello, encode_hello_answer,
+    Affiliation, Hello, HelloAnswer, HelloRefusal, LinkClass, encode_hello, encode_hello_answer,
     read_hello, read_hello_answer,
 };
 use rustls::pki_types::ServerName;
@@ -28,13 +28,13 @@ const OTHER_IP: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// Returns a hello from before the peer had its current log.
 fn early_hello(name: &str, number: u64) -> Hello {
     let mut hello = hello(name, number);
-    if let ClaimedState::Member { last_index, .. } = &mut hello.claim.state {
+    if let Affiliation::Member { last_index, .. } = &mut hello.profile.state {
         *last_index = Index(0);
     }
     hello
 }
 
-/// Completes the TLS handshake, after which a dialer makes its claim.
+/// Completes the TLS handshake, after which a dialer makes its profile.
 async fn dial(cluster: &Cluster, name: &str, from: Ipv4Addr, to: &Node) -> TlsStream<TcpStream> {
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(SocketAddr::new(IpAddr::V4(from), 0)).unwrap();
@@ -66,7 +66,7 @@ async fn a_delayed_hello_is_no_rollback() {
         let cluster = Cluster::new();
         let (alpha, _beta) = cluster.pair().await;
         let mut hello = early_hello(name, number);
-        hello.claim.boot = Boot(boot);
+        hello.profile.boot = Boot(boot);
 
         let stream = dial(&cluster, name, from, &alpha).await;
         alpha.raise_mark(node(number));
@@ -77,7 +77,7 @@ async fn a_delayed_hello_is_no_rollback() {
     }
 }
 
-/// Its claim is made before the TLS handshake, which a paused node delays for any time.
+/// Its profile is made before the TLS handshake, which a paused node delays for any time.
 #[tokio::test]
 async fn an_introduction_is_never_a_rollback() {
     let cluster = Cluster::new();
@@ -127,9 +127,9 @@ async fn a_response_is_a_rollback_only_if_it_is_older_than_the_hello() {
         first_frame(&mut stream, &mut BytesMut::new(), read_hello).await.unwrap();
         assert_eq!(alpha.rolled_back.lock().unwrap().len(), recorded);
 
-        // The peer's own dial has brought a newer claim meanwhile.
+        // The peer's own dial has brought a newer profile meanwhile.
         alpha.raise_mark(node(2));
-        let response = HelloAnswer::Accepted { claim: early_hello("beta", 2).claim };
+        let response = HelloAnswer::Accepted { profile: early_hello("beta", 2).profile };
         stream.write_all(&encode_hello_answer(&response)).await.unwrap();
         stream.flush().await.unwrap();
         until_closed(&mut stream).await;

@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use quorumd_base::NodeId;
-use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal};
+use quorumd_engine::wire::{Hello, HelloAnswer, HelloRefusal, Profile};
 
 /// An event in the life of a link.
 #[derive(Clone, Copy, Debug)]
@@ -21,17 +21,17 @@ pub enum LinkChange {
 }
 
 /// What the peers had claimed or acknowledged at one moment.
-pub struct Marks(Box<dyn Fn(&Claim) -> bool + Send + Sync>);
+pub struct Marks(Box<dyn Fn(&Profile) -> bool + Send + Sync>);
 
 impl Marks {
-    /// `exceed` returns true for a claim that is older than these marks.
-    pub fn new(exceed: impl Fn(&Claim) -> bool + Send + Sync + 'static) -> Self {
+    /// `exceed` returns true for a profile that is older than these marks.
+    pub fn new(exceed: impl Fn(&Profile) -> bool + Send + Sync + 'static) -> Self {
         Self(Box::new(exceed))
     }
 
-    /// Returns true if the claim's sender had shown more than this by then.
-    pub(super) fn exceed(&self, claim: &Claim) -> bool {
-        (self.0)(claim)
+    /// Returns true if the profile's sender had shown more than this by then.
+    pub(super) fn exceed(&self, profile: &Profile) -> bool {
+        (self.0)(profile)
     }
 }
 
@@ -43,7 +43,7 @@ impl Marks {
 /// The methods are called from the tasks of links, so they must not block.
 pub trait PeerAuth: Send + Sync {
     /// Returns what this node claims about itself in its next hello.
-    fn claim(&self) -> Claim;
+    fn profile(&self) -> Profile;
 
     /// Returns the response to a hello whose certificate, names and versions are correct.
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer;
@@ -53,7 +53,7 @@ pub trait PeerAuth: Send + Sync {
         Marks::new(|_| true)
     }
 
-    /// Notes that a peer gets no link because it is rolled back, and no delay explains its claim.
+    /// Notes that a peer gets no link because it is rolled back, and no delay explains its profile.
     fn peer_rolled_back(&self, _name: &str) {}
 
     /// Checks the response to this node's own hello, and returns the incarnation that responded.

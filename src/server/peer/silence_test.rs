@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorumd_base::Boot;
-use quorumd_engine::wire::{Claim, FORMAT_MIN};
+use quorumd_engine::wire::{FORMAT_MIN, Profile};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::harness::{Cluster, DEADLINE, Node, chunk, claim, exchange, message, node};
+use super::harness::{Cluster, DEADLINE, Node, chunk, exchange, message, node, profile};
 use super::{PeerFault, Target};
 
 /// Several times as long as a voter needs to find a link silent.
@@ -122,7 +122,7 @@ async fn link(cluster: &Cluster, beta: &mut Node) -> (Node, Proxy) {
 }
 
 fn next_boot_of_beta(cluster: &Cluster) -> Node {
-    cluster.start_claiming("beta", Claim { boot: Boot(2), ..claim(node(2)) })
+    cluster.start_claiming("beta", Profile { boot: Boot(2), ..profile(node(2)) })
 }
 
 /// Waits until both ends have reported that messages may be lost, although no link has ended.
@@ -265,7 +265,8 @@ async fn a_node_that_is_too_busy_to_read_neither_dials_nor_is_dialed() {
 #[tokio::test]
 async fn the_silence_of_the_released_version_is_not_judged() {
     let cluster = Cluster::new();
-    let mut beta = cluster.start_claiming("beta", Claim { format: FORMAT_MIN, ..claim(node(2)) });
+    let mut beta =
+        cluster.start_claiming("beta", Profile { format: FORMAT_MIN, ..profile(node(2)) });
     let (_alpha, proxy) = link(&cluster, &mut beta).await;
 
     proxy.forget();

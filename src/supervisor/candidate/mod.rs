@@ -107,9 +107,9 @@ impl Candidate {
 
     async fn contest(&self, client: &Client) -> Result<Contest, Error> {
         for requirement in &self.requirements {
-            if let Requirement::AddressesFree(id, claim) = requirement {
+            if let Requirement::AddressesFree(id, virtual_ips) = requirement {
                 let rivals =
-                    client.address_holders(id, claim, &ReadOptions::default()).await?.holders;
+                    client.address_holders(id, virtual_ips, &ReadOptions::default()).await?.holders;
                 return Ok(Contest::of(&id.name, rivals.iter().map(|rival| &*rival.service)));
             }
         }

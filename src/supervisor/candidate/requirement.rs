@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
 use quorumd_base::{DRAINED_KEY, MOVE_PREFIX};
-use quorumd_client::messages::{AddressClaim, AddressHolder};
+use quorumd_client::messages::{AddressHolder, VirtualIps};
 use quorumd_client::{Client, Code, Error, ReadOptions, Record, ServiceId, ServiceKind, Target};
 use quorumd_support::terminal::escaped;
 use tokio::sync::watch;
@@ -27,7 +27,7 @@ pub enum Requirement {
     AddressAbsent(IpAddr),
     /// No other service has one of these virtual IPs. This only keeps the host out of the queue:
     /// the survey of a new leader prevents a second holder (`policy/contest.rs`).
-    AddressesFree(ServiceId, AddressClaim),
+    AddressesFree(ServiceId, VirtualIps),
     /// This interface is up and has a carrier.
     Carrier(String),
     /// The daemon of this host applies the changes of the cluster.
@@ -102,9 +102,9 @@ impl Requirement {
                 }
                 Err(error) => Some(format!("cannot list the addresses of this host: {error}")),
             },
-            Self::AddressesFree(id, claim) => {
+            Self::AddressesFree(id, virtual_ips) => {
                 let holders =
-                    client.address_holders(id, claim, &ReadOptions::local()).await?.holders;
+                    client.address_holders(id, virtual_ips, &ReadOptions::local()).await?.holders;
                 holders.first().map(|AddressHolder { address, service, node }| {
                     let node = node.as_deref().unwrap_or("another host");
                     let service = escaped(service.as_bytes());

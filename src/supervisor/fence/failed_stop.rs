@@ -35,7 +35,7 @@ pub(crate) enum Objection {
 }
 
 /// Records in the cluster that this host resets itself, unless there is an objection.
-pub(crate) async fn claim_reset(
+pub(crate) async fn reserve_reset(
     client: &Client,
     id: &ServiceId,
     lease: HexId,

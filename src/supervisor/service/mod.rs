@@ -6,15 +6,15 @@
 mod agreement;
 pub mod check;
 mod check_log;
-pub mod claimed;
 pub mod file;
 pub(super) mod guard;
 pub(super) mod health;
 pub(super) mod lease_note;
+pub mod owned_units;
 
 use std::path::PathBuf;
 
-use quorumd_client::messages::AddressClaim;
+use quorumd_client::messages::VirtualIps;
 use quorumd_client::{CampaignOptions, Client, ServiceId};
 use quorumd_support::systemd::{NotifyState, notify};
 
@@ -58,7 +58,7 @@ pub async fn run_service(
         return Err(invalid(NO_SYSTEMD.to_owned()));
     }
     // This refuses units that another service of this host already runs.
-    claimed::Claims::new(&id.name).record(&options.units).map_err(invalid)?;
+    owned_units::OwnedUnits::new(&id.name).record(&options.units).map_err(invalid)?;
 
     let reporter = &Reporter::start();
     let mut runner = Runner::new(client, reporter)?;
@@ -151,12 +151,12 @@ impl<'a> Service<'a> {
 
 fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    let claim = AddressClaim {
+    let virtual_ips = VirtualIps {
         ips: options.addresses.iter().map(|address| address.ip).collect(),
         segment: options.segment.clone().unwrap_or_default(),
     };
     let request = HoldRequest::Election(CampaignOptions {
-        value: claim.to_value(&host).into(),
+        value: virtual_ips.to_value(&host).into(),
         ttl: options.ttl,
         info: id.supervisor_info(),
         ..CampaignOptions::default()
@@ -169,8 +169,8 @@ fn candidate(id: &ServiceId, options: &ServiceOptions) -> Candidate {
 
     let requirements = &mut candidate.requirements;
     requirements.extend(options.interface.clone().map(Requirement::Carrier));
-    if !claim.ips.is_empty() {
-        requirements.push(Requirement::AddressesFree(id.clone(), claim));
+    if !virtual_ips.ips.is_empty() {
+        requirements.push(Requirement::AddressesFree(id.clone(), virtual_ips));
     }
     requirements.extend(options.addresses.iter().map(|it| Requirement::AddressAbsent(it.ip)));
     requirements.extend(options.follows.clone().map(|followed| match followed {

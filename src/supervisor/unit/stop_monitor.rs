@@ -17,7 +17,7 @@ use super::stop_progress::{
 };
 use super::systemctl;
 use crate::fence::deadlines::DeadlineLink;
-use crate::fence::failed_stop::claim_reset;
+use crate::fence::failed_stop::reserve_reset;
 use crate::listing::Listing;
 use crate::reporter::Reporter;
 use crate::watchdog::report;
@@ -116,7 +116,7 @@ impl StopMonitor<'_> {
                 let failure = format!("shutting down after a failed stop: {obstacle}");
                 return ControlFlow::Break(failure);
             }
-            Remedy::ResetIfAllowed(id) => match claim_reset(self.client, id, self.lease).await {
+            Remedy::ResetIfAllowed(id) => match reserve_reset(self.client, id, self.lease).await {
                 Ok(()) => self.reset().await,
                 Err(objection) => format!("; the host is not reset, because {objection}"),
             },

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use bytes::BytesMut;
 use quorumd::base::{Boot, ClusterId, Index, NodeId, Term};
 use quorumd::engine::wire::{
-    Claim, ClaimedState, FORMAT, Hello, HelloAnswer, LinkClass, encode_hello, read_hello_answer,
+    Affiliation, FORMAT, Hello, HelloAnswer, LinkClass, Profile, encode_hello, read_hello_answer,
 };
 use quorumd::server::pki::{Authority, Credentials, TlsConfigs, Validity};
 use rustls::SignatureScheme;
@@ -49,7 +49,7 @@ impl UnauthorizedPeer {
         let issued = authority.issue(name, validity).unwrap();
         let (certificate, key) = (&issued.certificate_pem, &issued.key_pem);
         let credentials = Credentials::from_pem(certificate, key, roots, issued_at).unwrap();
-        let state = ClaimedState::Member {
+        let state = Affiliation::Member {
             cluster: ClusterId(1),
             term: Term(1),
             last_term: Term(1),
@@ -62,7 +62,7 @@ impl UnauthorizedPeer {
             name: name.to_owned(),
             to_name: "n1".to_owned(),
             to_node: None,
-            claim: Claim::new(NodeId(7), Boot(1), FORMAT, state),
+            profile: Profile::new(NodeId(7), Boot(1), FORMAT, state),
             overlap: None,
         };
         Self { tls: TlsConfigs::new(&credentials).unwrap(), hello }
@@ -114,7 +114,7 @@ fn unauthorized_peers(
     other_target.hello.to_name = "n3".to_owned();
     let expired = UnauthorizedPeer::new(&cluster.authority, &roots, "n2", now - 3 * DAY);
     let mut unknown = ours("n4");
-    unknown.hello.claim.state = ClaimedState::Blank { members_digest: 1 };
+    unknown.hello.profile.state = Affiliation::Blank { members_digest: 1 };
     vec![
         (no_certificate, "the peer presented no certificate"),
         (

@@ -9,7 +9,7 @@ use quorumd_engine::split_brain::copies;
 use quorumd_engine::split_brain::replaced::{Facts, Verdict};
 use quorumd_engine::split_brain::rivals::Age;
 use quorumd_engine::split_brain::second::{Declared, DeclaredVerdict};
-use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal, LinkClass, Overlap};
+use quorumd_engine::wire::{Hello, HelloAnswer, HelloRefusal, LinkClass, Overlap, Profile};
 
 use super::world::{Daemon, SECOND, World};
 
@@ -124,7 +124,7 @@ impl World {
         let (own_node, genesis) = (volume.node, volume.genesis.clone().expect("it is a member"));
         for (&node, member) in genesis.membership.members() {
             let Daemon { known, encounters, .. } = self.daemon(host);
-            let (own, reports) = (known.claim(), &encounters.reports);
+            let (own, reports) = (known.profile(), &encounters.reports);
             let asks =
                 encounters.suspects.contains(&member.name, now) || reports.testimony.is_some();
             let testifying = reports.testify(own.clone(), time);
@@ -137,7 +137,11 @@ impl World {
                 continue;
             }
             if asks {
-                self.dial(host, Hello { claim: testifying, ..hello.clone() }, Purpose::Probe(node));
+                self.dial(
+                    host,
+                    Hello { profile: testifying, ..hello.clone() },
+                    Purpose::Probe(node),
+                );
             }
             if !linked.contains(&node) {
                 self.dial(host, Hello { class: LinkClass::Consensus, ..hello }, Purpose::Link);
@@ -147,7 +151,7 @@ impl World {
 
     fn dial_listed_addresses(&mut self, host: usize) {
         let Daemon { known, taken, .. } = self.daemon(host);
-        let (own, first_epoch) = (known.claim(), known.first_epoch().unwrap_or_default());
+        let (own, first_epoch) = (known.profile(), known.first_epoch().unwrap_or_default());
         let names = Vec::from_iter(taken.iter().cloned());
         let overlap = (!names.is_empty()).then_some(Overlap { first_epoch, names });
         for name in Vec::from_iter(self.seeds.keys().cloned()) {
@@ -204,14 +208,14 @@ impl World {
         }
     }
 
-    fn hello(&self, from: usize, to_name: &str, claim: Claim) -> Hello {
+    fn hello(&self, from: usize, to_name: &str, profile: Profile) -> Hello {
         Hello {
             class: LinkClass::Bootstrap,
             cluster_name: "blue".to_owned(),
             name: self.hosts[from].name.clone(),
             to_name: to_name.to_owned(),
             to_node: None,
-            claim,
+            profile,
             overlap: None,
         }
     }
@@ -252,14 +256,14 @@ impl World {
         let Daemon { known, bootstrap, encounters, .. } = self.daemon(host);
         let response = known.answer_hello(hello);
         if hello.class == LinkClass::Bootstrap && hello.to_node.is_some() {
-            if hello.claim.recovery.is_some() {
+            if hello.profile.recovery.is_some() {
                 encounters.suspects.add(&hello.name, now);
             }
-            encounters.reports.respond(&hello.claim, known.claim(), response, time)
+            encounters.reports.respond(&hello.profile, known.profile(), response, time)
         } else if known.cluster().is_none() {
             bootstrap.respond(hello, response, now)
         } else if response == HelloAnswer::Refused(HelloRefusal::ClusterIdentity) {
-            encounters.meet_stranger(hello, known.claim(), &known.voters(), now)
+            encounters.meet_stranger(hello, known.profile(), &known.voters(), now)
         } else {
             response
         }
@@ -276,17 +280,17 @@ impl World {
                 bootstrap.greeted(greeting, response.ok_or(error));
             }
             (Purpose::Link, _) if is_stranger => _ = encounters.suspects.add(&name, now),
-            (Purpose::Listed, Some(HelloAnswer::Rival { claim })) => {
-                encounters.rivals.record(&name, &claim, Age::MayBeNew, now);
+            (Purpose::Listed, Some(HelloAnswer::Rival { profile })) => {
+                encounters.rivals.record(&name, &profile, Age::MayBeNew, now);
                 taken.insert(name);
             }
             (Purpose::Listed, _) if is_stranger => _ = taken.insert(name),
             (Purpose::Listed, _) => _ = taken.remove(&name),
             (Purpose::Probe(member), Some(response)) => inquiry.record(member, &response, time),
-            (Purpose::SelfProbe, Some(HelloAnswer::Accepted { claim })) => {
-                let other = copies::Daemon::Other { boot: claim.boot, ip: IpAddr::from([0; 4]) };
+            (Purpose::SelfProbe, Some(HelloAnswer::Accepted { profile })) => {
+                let other = copies::Daemon::Other { boot: profile.boot, ip: IpAddr::from([0; 4]) };
                 let found = if to == from { copies::Daemon::This } else { other };
-                let is_twin = claim.node == hello.claim.node;
+                let is_twin = profile.node == hello.profile.node;
                 let verdict = copies::judge(&name, is_twin.then_some(found), &Default::default());
                 if verdict == copies::Verdict::Copy {
                     self.check_exit_as_copy(from);

@@ -14,7 +14,7 @@ use quorumd_engine::split_brain::encounters::Encounters;
 use quorumd_engine::split_brain::outages::Outages;
 use quorumd_engine::split_brain::replaced::{DatedReport, Inquiry};
 use quorumd_engine::state::EpochStart;
-use quorumd_engine::wire::{Claim, ClaimedState, FORMAT, Genesis, RecoveryReport};
+use quorumd_engine::wire::{Affiliation, FORMAT, Genesis, Profile, RecoveryReport};
 
 use super::hellos::Dial;
 use crate::run::Report;
@@ -186,7 +186,7 @@ impl World {
         }
         *daemon = Some(Daemon {
             started: self.now,
-            bootstrap: Bootstrap::new(name, seeds, mode.clone(), known.claim(), rng, now.instant),
+            bootstrap: Bootstrap::new(name, seeds, mode.clone(), known.profile(), rng, now.instant),
             known,
             request: None,
             encounters,
@@ -340,11 +340,11 @@ fn voters(named: impl IntoIterator<Item = (NodeId, String)>) -> Membership {
 }
 
 fn known_peers(volume: &Volume, mode: &StartMode, seeds: &Seeds) -> KnownPeers {
-    let own = |state| Claim::new(volume.node, volume.boot, FORMAT, state);
+    let own = |state| Profile::new(volume.node, volume.boot, FORMAT, state);
     let Some(genesis) = &volume.genesis else {
         return KnownPeers::blank(mode.blank_state(seeds, own));
     };
-    let state = ClaimedState::Member {
+    let state = Affiliation::Member {
         cluster: genesis.cluster,
         term: Term(1),
         last_term: Term(1),

@@ -3,13 +3,13 @@
 //! rolled back.
 
 use quorumd_engine::raft::{Body, Raft};
-use quorumd_engine::wire::{Claim, ClaimedState, PeerMessage};
+use quorumd_engine::wire::{Affiliation, Claim, PeerMessage};
 
 /// Checks a message before it leaves a node. `claim` is what the node would claim in a hello now.
 pub fn check(message: &PeerMessage, claim: &Claim, raft: &Raft) {
     let Some(message) = message.raft() else { return };
     let Body::AppendAccepted { matched } = message.body else { return };
-    let ClaimedState::Member { term, last_term, last_index, .. } = claim.state else { return };
+    let Affiliation::Member { term, last_term, last_index, .. } = claim.state else { return };
     // Entries that were acknowledged in an earlier term may have been replaced while the message
     // waited.
     let known = raft.term_at(matched).filter(|known| *known <= message.term);

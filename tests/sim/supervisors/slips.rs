@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorumd_client::messages::AddressClaim;
+use quorumd_client::messages::VirtualIps;
 use quorumd_supervisor::policy::{Contest, Obstacle, ObstacleKind, Preference};
 use quorumd_supervisor::{Event, LastRun, StopRule, UnitState, WorkKind};
 
@@ -20,9 +20,9 @@ pub(super) const RENAMED: &str = "renamed";
 
 impl Service {
     /// The files of both names share one of their two virtual IPs.
-    pub(super) fn claim(&self) -> AddressClaim {
+    pub(super) fn claim(&self) -> VirtualIps {
         let ips = if self.name == WORK { "10.0.0.1,10.0.0.2" } else { "10.0.0.2,10.0.0.3" };
-        AddressClaim::parse(ips, "").filter(|_| self.has_address).unwrap_or_default()
+        VirtualIps::parse(ips, "").filter(|_| self.has_address).unwrap_or_default()
     }
 }
 
@@ -47,7 +47,7 @@ impl Cluster {
         let other = if service.name == WORK { RENAMED } else { WORK };
         let view = read(&self.nodes[node].process.as_ref()?.view);
         let holder = view.machine.holders(&self.work_lock(other).queue).pop()?;
-        AddressClaim::from_value(&holder.value)?.conflict(&service.claim()).map(|_| other)
+        VirtualIps::from_value(&holder.value)?.conflict(&service.claim()).map(|_| other)
     }
 
     pub(super) fn address_obstacle(&self, node: usize) -> Option<Obstacle> {

@@ -12,8 +12,8 @@ use quorumd_supervisor::exit::{Failure, SUCCESS, USAGE};
 use quorumd_supervisor::fence::Fence;
 use quorumd_supervisor::listing::report_invalid;
 use quorumd_supervisor::service::check::{Check, unusable_units};
-use quorumd_supervisor::service::claimed::{Claims, FILES};
 use quorumd_supervisor::service::file::{Followed, ServiceOptions, load};
+use quorumd_supervisor::service::owned_units::{FILES, OwnedUnits};
 use quorumd_supervisor::service::run_service;
 use quorumd_support::terminal::print_note;
 
@@ -75,7 +75,9 @@ impl Service {
 /// Checks the file of the service `name`, and prints what it says.
 fn check_file(session: &Session, name: &str, path: &Path) -> Result<u8, Failure> {
     let options = read_file(name, path)?;
-    if let Some(conflict) = options.units.iter().find_map(|unit| Claims::new(name).conflict(unit)) {
+    if let Some(conflict) =
+        options.units.iter().find_map(|unit| OwnedUnits::new(name).conflict(unit))
+    {
         return Err(Failure::new(USAGE, conflict));
     }
 

@@ -63,7 +63,7 @@ fn is_long(Absence { since, until }: Absence) -> bool {
 
 impl Replica {
     /// Makes hellos say since when this voter has been without a leader. Called at the start.
-    pub(crate) fn claim_absence(&mut self) {
+    pub(crate) fn state_absence(&mut self) {
         let since = self.options.last_contact.or(self.options.follows_clock.then_some(UNRECORDED));
         self.known_peers().set_absence(since.map(|since| Absence { since, until: since }));
         if self.options.follows_clock {
@@ -74,7 +74,7 @@ impl Replica {
     /// Holds back requests if this node leads and may need a new epoch. Called when the leadership
     /// has changed, and when a peer has connected.
     pub(crate) fn consider_new_epoch(&mut self) {
-        let has_reason = self.known_peers().claim().absence.is_some()
+        let has_reason = self.known_peers().profile().absence.is_some()
             || self.starts.need_verdict()
             || self.lost_history.is_suspected();
         let may_act = self.options.follows_clock || self.known_peers().is_declared();
@@ -241,14 +241,14 @@ impl Replica {
     /// Returns what each voter that has connected claims, unless this leader has caught up.
     fn absences(&self, wall: WallMillis) -> Option<BTreeMap<NodeId, Option<Absence>>> {
         let known_peers = self.known_peers();
-        let own = Absence { until: wall, ..known_peers.claim().absence? };
+        let own = Absence { until: wall, ..known_peers.profile().absence? };
         let membership = self.raft.membership();
 
         // A voter with lost entries was not restored, and did not elect this leader.
         let counts =
             |node: &NodeId| membership.is_voter(*node) && !self.lost_history.separates_from(*node);
-        let others = known_peers.claims().iter().filter(|(node, _)| counts(node));
-        let voters = others.map(|(node, claim)| (*node, claim.absence));
+        let others = known_peers.profiles().iter().filter(|(node, _)| counts(node));
+        let voters = others.map(|(node, profile)| (*node, profile.absence));
         Some(voters.chain([(self.node, Some(own))]).collect())
     }
 }

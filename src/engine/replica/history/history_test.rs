@@ -94,10 +94,10 @@ impl Cluster {
     fn greet(&mut self, from: NodeId, to: NodeId) {
         let wall = self.clocks(from).wall;
         self.replicas[&from].known_peers().set_time(wall);
-        let hello = hello(&format!("n{from}"), self.replicas[&from].known_peers().claim());
+        let hello = hello(&format!("n{from}"), self.replicas[&from].known_peers().profile());
         let mut known_peers = self.replicas[&to].known_peers();
         if matches!(known_peers.answer_hello(&hello), HelloAnswer::Accepted { .. }) {
-            known_peers.mark_claim(&hello.claim);
+            known_peers.mark_profile(&hello.profile);
         }
         drop(known_peers);
         self.event(to, Event::PeerUp { peer: from });
@@ -189,7 +189,7 @@ fn two_histories_with_the_same_terms_are_told_apart() {
     cluster.restore_majority(&disks);
     cluster.paused.clear();
     cluster.write(NodeId(1), "k", "lost");
-    let lost = cluster.replicas[&NodeId(3)].known_peers().claim().position.unwrap();
+    let lost = cluster.replicas[&NodeId(3)].known_peers().profile().position.unwrap();
 
     cluster.restore_majority(&disks);
     (0..5).for_each(|_| cluster.write(NodeId(1), "k", "new"));
@@ -338,12 +338,12 @@ fn a_member_that_connects_during_a_jump_has_its_numbers_exceeded_too() {
     let far_ahead = Revision(1 << 50);
     for delivered in 0..30 {
         let (mut cluster, leader) = elected_after_restore(delivered);
-        let mut claim = cluster.replicas[&leader].known_peers().claim();
-        claim.node = NodeId(9);
-        let position = claim.position.as_mut().unwrap();
+        let mut profile = cluster.replicas[&leader].known_peers().profile();
+        profile.node = NodeId(9);
+        let position = profile.position.as_mut().unwrap();
         (position.index, position.revision) = (Index(1_000), far_ahead);
-        cluster.replicas[&leader].known_peers().mark_claim(&claim);
-        cluster.event(leader, Event::PeerUp { peer: claim.node });
+        cluster.replicas[&leader].known_peers().mark_profile(&profile);
+        cluster.event(leader, Event::PeerUp { peer: profile.node });
         assert!(cluster.token("a") > far_ahead.get(), "after {delivered} messages");
     }
 }
@@ -401,7 +401,7 @@ fn after_copies(in_between: impl FnOnce(&mut Cluster)) -> Cluster {
 #[test]
 fn a_member_that_copies_have_stopped_accepts_the_originals_and_returns() {
     let mut cluster = after_copies(|cluster| {
-        let original = hello("n1", cluster.replicas[&NodeId(1)].known_peers().claim());
+        let original = hello("n1", cluster.replicas[&NodeId(1)].known_peers().profile());
         let response = cluster.replicas[&NodeId(3)].known_peers().answer_hello(&original);
         assert!(matches!(response, HelloAnswer::Accepted { .. }), "{response:?}");
     });
@@ -413,10 +413,10 @@ fn a_member_that_copies_have_stopped_accepts_the_originals_and_returns() {
 #[test]
 fn a_stopped_member_still_refuses_a_voter_that_went_back() {
     after_copies(|cluster| {
-        let mut older = hello("n1", cluster.replicas[&NodeId(1)].known_peers().claim());
-        older.claim.boot = Boot(0);
+        let mut older = hello("n1", cluster.replicas[&NodeId(1)].known_peers().profile());
+        older.profile.boot = Boot(0);
         let mut known_peers = cluster.replicas[&NodeId(3)].known_peers();
-        known_peers.mark_claim(&older.claim);
+        known_peers.mark_profile(&older.profile);
         let refused = HelloAnswer::Refused(crate::wire::HelloRefusal::RolledBack);
         assert_eq!(known_peers.answer_hello(&older), refused);
     });

@@ -53,7 +53,7 @@ impl Replica {
     fn return_to_history(&mut self, now: Instant, leader: NodeId) {
         log::info!("the leader has all entries that this node has applied, so it serves again");
         self.lost_history.own = None;
-        self.known_peers().heed_claims(leader);
+        self.known_peers().heed_profiles(leader);
         self.published.status = true;
 
         // No read from before the stop may show that this node has caught up.

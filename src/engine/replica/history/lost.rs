@@ -35,7 +35,7 @@ pub(crate) struct LostHistory {
     pub(crate) own: Option<Index>,
     /// On a leader: the peers whose position is not in its log.
     peers: BTreeMap<NodeId, LostPeer>,
-    /// The index in this node's claim.
+    /// The index in this node's profile.
     claimed: Index,
     /// On a leader: the stopped members whose entry it has, while a quorum confirms that it leads.
     pub(super) returning: BTreeMap<NodeId, (ReadContext, Index)>,
@@ -88,7 +88,7 @@ pub(super) fn checksum(entry: &Entry) -> u32 {
 
 impl Replica {
     /// Makes this node's hellos name the last entry that it has applied.
-    pub(crate) fn claim_position(&mut self) {
+    pub(crate) fn state_position(&mut self) {
         let view = self.view();
         let machine = &view.machine;
         let index = machine.applied_index();
@@ -113,14 +113,15 @@ impl Replica {
         self.lost_history.peers.clear();
         self.lost_history.returning.clear();
         if self.leadership.leads {
-            let peers: Vec<NodeId> = self.known_peers().claims().keys().copied().collect();
+            let peers: Vec<NodeId> = self.known_peers().profiles().keys().copied().collect();
             peers.into_iter().for_each(|peer| self.compare_history(peer));
         }
     }
 
     /// Compares the last hello of `peer` with the log, if this node leads.
     pub(crate) fn compare_history(&mut self, peer: NodeId) {
-        let position = self.known_peers().claims().get(&peer).and_then(|claim| claim.position);
+        let position =
+            self.known_peers().profiles().get(&peer).and_then(|profile| profile.position);
         self.published.status |= self.lost_history.peers.remove(&peer).is_some();
         if let Some(position) = position.filter(|it| self.leadership.leads && self.lacks(it)) {
             self.lost_history.peers.insert(peer, LostPeer { position, proof: Proof::Missing });
@@ -208,7 +209,7 @@ impl Replica {
         self.published.status = true;
 
         // The marks may be on disk already, and this node has nothing else to write.
-        self.known_peers().discard_recent_claims();
+        self.known_peers().discard_recent_profiles();
         let marks = self.known_peers().take_changed_marks();
         self.write_at_once(LogBatch { marks, ..LogBatch::default() });
 

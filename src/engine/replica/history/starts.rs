@@ -136,16 +136,18 @@ impl Replica {
         if !self.options.follows_clock {
             return;
         }
-        let Some(claim) = self.known_peers().claims().get(&peer).cloned() else { return };
+        let Some(profile) = self.known_peers().profiles().get(&peer).cloned() else { return };
 
-        let has_started = claim.absence.is_some() && self.raft.membership().is_voter(peer);
+        let has_started = profile.absence.is_some() && self.raft.membership().is_voter(peer);
         if has_started {
             self.starts.note_start(peer);
             self.ask_running_voters(now.instant);
         }
 
         // A member of 0.8.0 tells its time only with an absence.
-        let Some(wall) = claim.clock.or(claim.absence.map(|absence| absence.until)) else { return };
+        let Some(wall) = profile.clock.or(profile.absence.map(|absence| absence.until)) else {
+            return;
+        };
         if has_started || self.starts.has_started(self.node) {
             self.starts.clocks.record(peer, wall, now.instant);
         }
@@ -258,7 +260,7 @@ impl Replica {
 
     /// Returns true if this node and the voters that vouch for it are a quorum of running voters.
     fn is_running_quorum(&self, vouches: impl Fn(NodeId) -> bool) -> bool {
-        let is_running = self.known_peers().claim().absence.is_none();
+        let is_running = self.known_peers().profile().absence.is_none();
         self.raft.membership().is_quorum(|voter| match voter == self.node {
             true => is_running,
             false => vouches(voter) && !self.starts.has_started(voter),

@@ -11,8 +11,8 @@ use quorumd_base::{Boot, ClusterId, Epoch, Index, NodeId, Term, WallMillis};
 use crate::raft::{Member, Membership};
 use crate::storage::PeerMark;
 use crate::wire::{
-    Absence, Claim, ClaimedState, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
-    Position,
+    Absence, Affiliation, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
+    Position, Profile,
 };
 
 /// The number of removed nodes whose marks are kept. An operator may add a removed node again, and
@@ -28,12 +28,12 @@ const APPLIED_TERMS_MAX: usize = 32;
 /// Invariants:
 /// - The term of a mark never decreases, and within a term its last entry does not either. Its boot
 ///   decreases only for a peer with a newer log. The one exception is
-///   `discard_recent_claims`.
+///   `discard_recent_profiles`.
 /// - Only the marks of removed nodes are dropped, and never of the last `REMOVED_MARKS_MAX`.
-/// - The claim contains only what is durable on this node.
+/// - The profile contains only what is durable on this node.
 #[derive(Debug)]
 pub struct KnownPeers {
-    claim: Claim,
+    profile: Profile,
     genesis: Option<Genesis>,
     /// The newest configuration that is known to be committed here, and its index.
     committed: Membership,
@@ -47,31 +47,31 @@ pub struct KnownPeers {
     applied: BTreeMap<Term, Index>,
     /// What the marks were before hellos raised them, since this node last applied an entry. `None`
     /// while hellos raise no marks, because this node has left its peers' history.
-    marks_before_claims: Option<BTreeMap<NodeId, PeerMark>>,
-    /// The latest accepted claim of each peer since this node started.
-    claims: BTreeMap<NodeId, Claim>,
+    marks_before_profiles: Option<BTreeMap<NodeId, PeerMark>>,
+    /// The latest accepted profile of each peer since this node started.
+    profiles: BTreeMap<NodeId, Profile>,
     /// The removed nodes that still have a mark, in the order of their removal.
     removed: VecDeque<NodeId>,
     /// The newest configuration that an accepted peer has claimed. While this node lacks it, an
     /// unknown peer may be a new member.
-    claimed_index: Index,
+    stated_index: Index,
     /// The format that all nodes which connect must be able to read.
     format: u32,
 }
 
 impl KnownPeers {
     /// Creates the table of a node that is not a member yet.
-    pub fn blank(claim: Claim) -> Self {
+    pub fn blank(profile: Profile) -> Self {
         assert!(
-            matches!(claim.state, ClaimedState::Blank { .. }),
+            matches!(profile.state, Affiliation::Blank { .. }),
             "a node without a cluster identity claims to be a member"
         );
-        Self::empty(claim)
+        Self::empty(profile)
     }
 
-    fn empty(claim: Claim) -> Self {
+    fn empty(profile: Profile) -> Self {
         Self {
-            claim,
+            profile,
             genesis: None,
             committed: Membership::default(),
             committed_index: Index(0),
@@ -79,23 +79,23 @@ impl KnownPeers {
             marks: BTreeMap::new(),
             marks_changed: false,
             applied: BTreeMap::new(),
-            marks_before_claims: Some(BTreeMap::new()),
-            claims: BTreeMap::new(),
+            marks_before_profiles: Some(BTreeMap::new()),
+            profiles: BTreeMap::new(),
             removed: VecDeque::new(),
-            claimed_index: Index(0),
+            stated_index: Index(0),
             format: FORMAT_MIN,
         }
     }
 
     /// Creates the table of a member. `membership` is a committed configuration with its index.
     pub fn member(
-        claim: Claim,
+        profile: Profile,
         genesis: Genesis,
         membership: (Index, Membership),
         marks: Vec<PeerMark>,
     ) -> Self {
         assert!(
-            matches!(claim.state, ClaimedState::Member { cluster, .. }
+            matches!(profile.state, Affiliation::Member { cluster, .. }
                 if cluster == genesis.cluster),
             "a member claims another cluster than its own"
         );
@@ -107,7 +107,7 @@ impl KnownPeers {
             genesis: Some(genesis),
             marks: marks.into_iter().map(|mark| (mark.node, mark)).collect(),
             format,
-            ..Self::empty(claim)
+            ..Self::empty(profile)
         };
 
         known_peers.set_members(membership, known);
@@ -115,8 +115,8 @@ impl KnownPeers {
     }
 
     /// Returns what this node claims about itself in a hello.
-    pub fn claim(&self) -> Claim {
-        self.claim.clone()
+    pub fn profile(&self) -> Profile {
+        self.profile.clone()
     }
 
     /// Returns the cluster's identity, or `None` if this node is blank.
@@ -140,7 +140,7 @@ impl KnownPeers {
     pub fn rest_of_majority(&self) -> (BTreeSet<String>, usize) {
         let mut others = self.voters();
         let majority = others.len() / 2 + 1;
-        let own = self.committed.members().get(&self.claim.node);
+        let own = self.committed.members().get(&self.profile.node);
         let votes = own.is_some_and(|own| others.remove(&own.name));
         (others, majority - usize::from(votes))
     }
@@ -154,27 +154,27 @@ impl KnownPeers {
     /// checked the names in it.
     pub fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
         // The format must not hide that two clusters have met, which no upgrade would change.
-        let is_stranger = matches!(hello.claim.state, ClaimedState::Member { cluster, .. }
+        let is_stranger = matches!(hello.profile.state, Affiliation::Member { cluster, .. }
             if self.cluster().is_some_and(|own| own != cluster));
-        if hello.claim.format < self.format && !is_stranger {
+        if hello.profile.format < self.format && !is_stranger {
             return HelloAnswer::Refused(HelloRefusal::Format);
         }
-        let response = match (&hello.claim.state, &self.genesis) {
-            (ClaimedState::Blank { members_digest }, None) => {
+        let response = match (&hello.profile.state, &self.genesis) {
+            (Affiliation::Blank { members_digest }, None) => {
                 return self.respond_to_blank_node(*members_digest);
             }
-            (ClaimedState::Blank { .. }, Some(genesis)) => {
+            (Affiliation::Blank { .. }, Some(genesis)) => {
                 return self.respond_to_added_node(genesis, hello);
             }
             // The member asks which incarnation it is about to add.
-            (ClaimedState::Member { .. }, None) if hello.class == LinkClass::Bootstrap => {
-                return HelloAnswer::Blank { claim: self.claim() };
+            (Affiliation::Member { .. }, None) if hello.class == LinkClass::Bootstrap => {
+                return HelloAnswer::Blank { profile: self.profile() };
             }
-            (ClaimedState::Member { .. }, None) => Err(HelloRefusal::NotReady),
-            (ClaimedState::Member { .. }, Some(_)) => self.check_member(&hello.name, &hello.claim),
+            (Affiliation::Member { .. }, None) => Err(HelloRefusal::NotReady),
+            (Affiliation::Member { .. }, Some(_)) => self.check_member(&hello.name, &hello.profile),
         };
         match response {
-            Ok(()) => HelloAnswer::Accepted { claim: self.claim() },
+            Ok(()) => HelloAnswer::Accepted { profile: self.profile() },
             Err(refusal) => HelloAnswer::Refused(refusal),
         }
     }
@@ -186,12 +186,12 @@ impl KnownPeers {
         response: &HelloAnswer,
     ) -> Result<NodeId, HelloRefusal> {
         match response {
-            HelloAnswer::Accepted { claim, .. } => {
-                self.check_member(peer_name, claim)?;
-                if claim.format < self.format {
+            HelloAnswer::Accepted { profile, .. } => {
+                self.check_member(peer_name, profile)?;
+                if profile.format < self.format {
                     return Err(HelloRefusal::Format);
                 }
-                Ok(claim.node)
+                Ok(profile.node)
             }
             HelloAnswer::Blank { .. } | HelloAnswer::Genesis(_) => Err(HelloRefusal::NotReady),
             HelloAnswer::Refused(refusal) => Err(*refusal),
@@ -200,11 +200,11 @@ impl KnownPeers {
     }
 
     fn respond_to_blank_node(&self, members_digest: u64) -> HelloAnswer {
-        match self.claim.state {
-            ClaimedState::Blank { members_digest: ours } if ours == members_digest => {
-                HelloAnswer::Blank { claim: self.claim() }
+        match self.profile.state {
+            Affiliation::Blank { members_digest: ours } if ours == members_digest => {
+                HelloAnswer::Blank { profile: self.profile() }
             }
-            ClaimedState::Blank { .. } | ClaimedState::Member { .. } => {
+            Affiliation::Blank { .. } | Affiliation::Member { .. } => {
                 HelloAnswer::Refused(HelloRefusal::ListedMembersDiffer)
             }
         }
@@ -213,14 +213,14 @@ impl KnownPeers {
     /// Responds to a blank node that looks for its cluster. The node receives the configuration
     /// that contains it, but only once that is committed: an uncommitted one may still be replaced.
     fn respond_to_added_node(&self, genesis: &Genesis, hello: &Hello) -> HelloAnswer {
-        match self.committed.members().get(&hello.claim.node) {
+        match self.committed.members().get(&hello.profile.node) {
             Some(member) if member.name == hello.name => HelloAnswer::Genesis(Genesis {
                 membership: self.committed.clone(),
                 index: self.committed_index,
                 ..*genesis
             }),
             Some(_) => HelloAnswer::Refused(HelloRefusal::Incarnation),
-            None if self.knows(hello.claim.node) => HelloAnswer::Refused(HelloRefusal::NotReady),
+            None if self.knows(hello.profile.node) => HelloAnswer::Refused(HelloRefusal::NotReady),
             None if self.known.values().any(|member| member.name == hello.name) => {
                 HelloAnswer::Refused(HelloRefusal::Incarnation)
             }
@@ -228,8 +228,8 @@ impl KnownPeers {
         }
     }
 
-    fn check_member(&self, name: &str, claim: &Claim) -> Result<(), HelloRefusal> {
-        let ClaimedState::Member { cluster, membership, .. } = claim.state else {
+    fn check_member(&self, name: &str, profile: &Profile) -> Result<(), HelloRefusal> {
+        let Affiliation::Member { cluster, membership, .. } = profile.state else {
             return Err(HelloRefusal::Incarnation);
         };
         if self.cluster() != Some(cluster) {
@@ -237,7 +237,7 @@ impl KnownPeers {
             return Err(HelloRefusal::ClusterIdentity);
         }
 
-        match self.known.get(&claim.node) {
+        match self.known.get(&profile.node) {
             Some(member) if member.name == name => {}
             Some(_) => return Err(HelloRefusal::Incarnation),
             // The sender has seen changes that this node has not. They may have made it a member,
@@ -246,17 +246,17 @@ impl KnownPeers {
             None => return Err(HelloRefusal::Removed),
         }
 
-        match self.marks.get(&claim.node) {
+        match self.marks.get(&profile.node) {
             // A learner without an acknowledgement has no promise to protect. If the voters went
             // back, their leader must get a link to find that out (`history/lost.rs`).
             Some(mark)
                 if mark.last_index == Index(0)
-                    && claim.position.is_some()
-                    && !self.committed.is_voter(self.claim.node) =>
+                    && profile.position.is_some()
+                    && !self.committed.is_voter(self.profile.node) =>
             {
                 Ok(())
             }
-            Some(mark) if self.is_older_than(claim, mark) => Err(HelloRefusal::RolledBack),
+            Some(mark) if self.is_older_than(profile, mark) => Err(HelloRefusal::RolledBack),
             _ => Ok(()),
         }
     }
@@ -267,18 +267,18 @@ impl KnownPeers {
     }
 
     /// Returns true if a member claims less than it had shown at `mark`.
-    pub fn is_older_than(&self, claim: &Claim, mark: &PeerMark) -> bool {
-        let ClaimedState::Member { term, last_term, last_index, .. } = claim.state else {
+    pub fn is_older_than(&self, profile: &Profile, mark: &PeerMark) -> bool {
+        let Affiliation::Member { term, last_term, last_index, .. } = profile.state else {
             return false;
         };
         let lost = (last_term, last_index) < self.least_log(mark, term);
 
         // A lower boot with a newer log is not an earlier state of the same disk. The higher boot
         // was an outdated copy, which connected while the original was away.
-        let is_ahead = self.claimed_log(claim.node).is_some_and(|claimed| {
+        let is_ahead = self.stated_log(profile.node).is_some_and(|claimed| {
             (last_term, last_index) > claimed.max((mark.last_term, mark.last_index))
         });
-        (claim.boot < mark.boot && !is_ahead) || term < mark.term || lost
+        (profile.boot < mark.boot && !is_ahead) || term < mark.term || lost
     }
 
     /// Returns the entry that the log of a peer in `term` must at least reach.
@@ -305,7 +305,7 @@ impl KnownPeers {
         (index, committed): (Index, Membership),
         contacts: BTreeMap<NodeId, Member>,
     ) {
-        if let ClaimedState::Member { membership, .. } = &mut self.claim.state {
+        if let Affiliation::Member { membership, .. } = &mut self.profile.state {
             *membership = index;
         }
         self.known = contacts;
@@ -314,7 +314,7 @@ impl KnownPeers {
         }
         self.committed_index = index;
         self.committed = committed;
-        if self.committed_index >= self.claimed_index && index > Index(0) {
+        if self.committed_index >= self.stated_index && index > Index(0) {
             self.forget_removed_nodes();
         }
     }
@@ -329,26 +329,26 @@ impl KnownPeers {
         let excess = self.removed.len().saturating_sub(REMOVED_MARKS_MAX);
         for node in self.removed.drain(..excess) {
             self.marks.remove(&node);
-            self.claims.remove(&node);
+            self.profiles.remove(&node);
             self.marks_changed = true;
         }
     }
 
     /// Sets the term, and the term and index of the last entry, that are durable on this node.
     pub(crate) fn set_durable(&mut self, durable: (Term, Term, Index)) {
-        if let ClaimedState::Member { term, last_term, last_index, .. } = &mut self.claim.state {
+        if let Affiliation::Member { term, last_term, last_index, .. } = &mut self.profile.state {
             (*term, *last_term, *last_index) = durable;
         }
     }
 
     /// Sets the last entry that this node has applied.
     pub(crate) fn set_position(&mut self, position: Position) {
-        self.claim.position = Some(position);
+        self.profile.position = Some(position);
         self.applied.insert(position.term, position.index);
         if self.applied.len() > APPLIED_TERMS_MAX {
             self.applied.pop_first();
         }
-        if let Some(marks) = &mut self.marks_before_claims {
+        if let Some(marks) = &mut self.marks_before_profiles {
             marks.clear();
         }
     }
@@ -356,40 +356,40 @@ impl KnownPeers {
     /// Takes back what hellos have done to the marks since the last applied entry, and ignores
     /// further ones. Their senders have another history, and may be copies, whose boots and terms
     /// must not count against the originals. What a peer has acknowledged stays.
-    pub(crate) fn discard_recent_claims(&mut self) {
-        self.marks.extend(self.marks_before_claims.take().into_iter().flatten());
+    pub(crate) fn discard_recent_profiles(&mut self) {
+        self.marks.extend(self.marks_before_profiles.take().into_iter().flatten());
         self.marks_changed = true;
     }
 
     /// Lets hellos raise the marks again, beginning with the last one of `leader`.
-    pub(crate) fn heed_claims(&mut self, leader: NodeId) {
-        self.marks_before_claims.get_or_insert_default();
-        if let Some(claim) = self.claims.get(&leader).cloned() {
-            self.mark_claim(&claim);
+    pub(crate) fn heed_profiles(&mut self, leader: NodeId) {
+        self.marks_before_profiles.get_or_insert_default();
+        if let Some(profile) = self.profiles.get(&leader).cloned() {
+            self.mark_profile(&profile);
         }
     }
 
     /// Returns true if the cluster has bootstrapped itself from a list of `voters`. One that
     /// `quorumd init` has made has dated numbers too, once it has lost all data.
     pub(crate) fn is_declared(&self) -> bool {
-        let mut claims = self.claims.values().chain([&self.claim]);
-        claims.any(|claim| claim.has_voter_list) && self.first_epoch().is_some()
+        let mut profiles = self.profiles.values().chain([&self.profile]);
+        profiles.any(|profile| profile.has_voter_list) && self.first_epoch().is_some()
     }
 
     /// Begins or ends the absence that this node claims.
     pub(crate) fn set_absence(&mut self, absence: Option<Absence>) {
-        self.claim.absence = absence;
+        self.profile.absence = absence;
     }
 
     /// Sets whether this node claims to serve applications.
     pub fn set_serves(&mut self, serves: bool) {
-        self.claim.serves = serves;
+        self.profile.serves = serves;
     }
 
-    /// Tells the time on the wall clock, for the next claim.
+    /// Tells the time on the wall clock, for the next profile.
     pub fn set_time(&mut self, wall: WallMillis) {
-        self.claim.clock = Some(wall);
-        if let Some(absence) = &mut self.claim.absence {
+        self.profile.clock = Some(wall);
+        if let Some(absence) = &mut self.profile.absence {
             absence.until = wall;
         }
     }
@@ -402,53 +402,53 @@ impl KnownPeers {
     /// Returns the newest format that all members can read; zero if one of them has not connected
     /// since this node started.
     pub(crate) fn format_of_all(&self, members: &Membership) -> u32 {
-        let readable = |node: &NodeId| match *node == self.claim.node {
-            true => self.claim.format,
-            false => self.claims.get(node).map_or(0, |claim| claim.format),
+        let readable = |node: &NodeId| match *node == self.profile.node {
+            true => self.profile.format,
+            false => self.profiles.get(node).map_or(0, |profile| profile.format),
         };
         members.members().keys().map(readable).min().unwrap_or(0)
     }
 
-    /// Returns the latest claim of each peer that has connected since this node started.
-    pub(crate) fn claims(&self) -> &BTreeMap<NodeId, Claim> {
-        &self.claims
+    /// Returns the latest profile of each peer that has connected since this node started.
+    pub(crate) fn profiles(&self) -> &BTreeMap<NodeId, Profile> {
+        &self.profiles
     }
 
-    /// Returns the last entry in such a claim.
-    fn claimed_log(&self, peer: NodeId) -> Option<(Term, Index)> {
-        match self.claims.get(&peer)?.state {
-            ClaimedState::Member { last_term, last_index, .. } => Some((last_term, last_index)),
-            ClaimedState::Blank { .. } => None,
+    /// Returns the last entry in such a profile.
+    fn stated_log(&self, peer: NodeId) -> Option<(Term, Index)> {
+        match self.profiles.get(&peer)?.state {
+            Affiliation::Member { last_term, last_index, .. } => Some((last_term, last_index)),
+            Affiliation::Blank { .. } => None,
         }
     }
 
-    /// Remembers the claim of an accepted member, and raises its mark to the boot and term
+    /// Remembers the profile of an accepted member, and raises its mark to the boot and term
     /// that it claims. The last entry that it claims is not binding, because a leader of the same
     /// term may still replace that entry.
-    pub fn mark_claim(&mut self, claim: &Claim) {
-        self.claims.insert(claim.node, claim.clone());
-        let ClaimedState::Member { term, membership, .. } = claim.state else { return };
-        let Some(before) = &mut self.marks_before_claims else { return };
-        let (node, last_term, last_index) = (claim.node, Term(0), Index(0));
+    pub fn mark_profile(&mut self, profile: &Profile) {
+        self.profiles.insert(profile.node, profile.clone());
+        let Affiliation::Member { term, membership, .. } = profile.state else { return };
+        let Some(before) = &mut self.marks_before_profiles else { return };
+        let (node, last_term, last_index) = (profile.node, Term(0), Index(0));
         let unmarked = PeerMark { node, boot: Boot(0), term: Term(0), last_term, last_index };
         before.entry(node).or_insert(self.marks.get(&node).copied().unwrap_or(unmarked));
 
         // The original is back after an outdated copy: see `check_member`.
-        if let Some(mark) = self.marks.get_mut(&claim.node)
-            && claim.boot < mark.boot
+        if let Some(mark) = self.marks.get_mut(&profile.node)
+            && profile.boot < mark.boot
         {
-            mark.boot = claim.boot;
+            mark.boot = profile.boot;
             self.marks_changed = true;
         }
-        self.claimed_index = self.claimed_index.max(membership);
-        let boot = claim.boot;
+        self.stated_index = self.stated_index.max(membership);
+        let boot = profile.boot;
         self.raise_mark(PeerMark { node, boot, term, last_term, last_index });
     }
 
     /// Raises the mark of a peer that has acknowledged all entries up to `last` as durable in
     /// `term`.
     pub(crate) fn mark_promise(&mut self, node: NodeId, term: Term, last: (Term, Index)) {
-        if let Some(before) = &mut self.marks_before_claims {
+        if let Some(before) = &mut self.marks_before_profiles {
             before.remove(&node);
         }
         let boot = self.marks.get(&node).map_or(Default::default(), |mark| mark.boot);
@@ -492,33 +492,36 @@ mod tests {
     use super::{KnownPeers, REMOVED_MARKS_MAX};
     use crate::raft::{Member, Membership};
     use crate::wire::{
-        Claim, ClaimedState, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass,
-        Position,
+        Affiliation, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass, Position,
+        Profile,
     };
 
-    fn claim(node: u64, boot: u64, term: u64, last: (u64, u64)) -> Claim {
-        let state = ClaimedState::Member {
+    fn profile(node: u64, boot: u64, term: u64, last: (u64, u64)) -> Profile {
+        let state = Affiliation::Member {
             cluster: ClusterId(1),
             term: Term(term),
             last_term: Term(last.0),
             last_index: Index(last.1),
             membership: Index(0),
         };
-        Claim::new(NodeId(node), Boot(boot), FORMAT_MIN, state)
+        Profile::new(NodeId(node), Boot(boot), FORMAT_MIN, state)
     }
 
     fn known_peers() -> KnownPeers {
         let membership = crate::fixtures::voters(2);
         let genesis = crate::fixtures::genesis(membership.clone());
         let committed = (Index(10), membership);
-        KnownPeers::member(claim(1, 1, 1, (1, 1)), genesis, committed, Vec::new())
+        KnownPeers::member(profile(1, 1, 1, (1, 1)), genesis, committed, Vec::new())
     }
 
-    fn check_answer(known_peers: &mut KnownPeers, claim: Claim) -> Result<NodeId, HelloRefusal> {
-        let response = HelloAnswer::Accepted { claim: claim.clone() };
+    fn check_answer(
+        known_peers: &mut KnownPeers,
+        profile: Profile,
+    ) -> Result<NodeId, HelloRefusal> {
+        let response = HelloAnswer::Accepted { profile: profile.clone() };
         let accepted = known_peers.accept_answer("n2", &response);
         if accepted.is_ok() {
-            known_peers.mark_claim(&claim);
+            known_peers.mark_profile(&profile);
         }
         accepted
     }
@@ -530,28 +533,28 @@ mod tests {
         // while, the member's last entry is therefore of an older term than the one that was
         // replaced.
         let mut known_peers = known_peers();
-        assert_eq!(check_answer(&mut known_peers, claim(2, 1, 3, (2, 50))), Ok(NodeId(2)));
+        assert_eq!(check_answer(&mut known_peers, profile(2, 1, 3, (2, 50))), Ok(NodeId(2)));
         known_peers.mark_promise(NodeId(2), Term(3), (Term(3), Index(60)));
-        let replaced = HelloAnswer::Accepted { claim: claim(2, 2, 4, (2, 51)) };
+        let replaced = HelloAnswer::Accepted { profile: profile(2, 2, 4, (2, 51)) };
         assert_eq!(known_peers.accept_answer("n2", &replaced), Ok(NodeId(2)), "a new term");
         // Or the member votes in term 4 before anything is replaced, and a hello reports that
         // first.
-        assert_eq!(check_answer(&mut known_peers, claim(2, 1, 4, (3, 60))), Ok(NodeId(2)));
-        assert_eq!(check_answer(&mut known_peers, claim(2, 2, 4, (2, 51))), Ok(NodeId(2)));
+        assert_eq!(check_answer(&mut known_peers, profile(2, 1, 4, (3, 60))), Ok(NodeId(2)));
+        assert_eq!(check_answer(&mut known_peers, profile(2, 2, 4, (2, 51))), Ok(NodeId(2)));
         known_peers.mark_promise(NodeId(2), Term(4), (Term(2), Index(51)));
-        assert_eq!(check_answer(&mut known_peers, claim(2, 2, 4, (4, 90))), Ok(NodeId(2)));
+        assert_eq!(check_answer(&mut known_peers, profile(2, 2, 4, (4, 90))), Ok(NodeId(2)));
     }
 
     #[test]
     fn old_copy_of_a_data_directory_is_refused() {
         let mut known_peers = known_peers();
-        assert_eq!(check_answer(&mut known_peers, claim(2, 5, 3, (2, 50))), Ok(NodeId(2)));
+        assert_eq!(check_answer(&mut known_peers, profile(2, 5, 3, (2, 50))), Ok(NodeId(2)));
         known_peers.mark_promise(NodeId(2), Term(3), (Term(3), Index(60)));
         let older = Err(HelloRefusal::RolledBack);
-        assert_eq!(check_answer(&mut known_peers, claim(2, 4, 3, (3, 60))), older, "older boot");
-        assert_eq!(check_answer(&mut known_peers, claim(2, 6, 2, (3, 60))), older, "older term");
-        assert_eq!(check_answer(&mut known_peers, claim(2, 6, 3, (3, 59))), older, "shorter log");
-        assert_eq!(check_answer(&mut known_peers, claim(2, 6, 3, (3, 60))), Ok(NodeId(2)));
+        assert_eq!(check_answer(&mut known_peers, profile(2, 4, 3, (3, 60))), older, "older boot");
+        assert_eq!(check_answer(&mut known_peers, profile(2, 6, 2, (3, 60))), older, "older term");
+        assert_eq!(check_answer(&mut known_peers, profile(2, 6, 3, (3, 59))), older, "shorter log");
+        assert_eq!(check_answer(&mut known_peers, profile(2, 6, 3, (3, 60))), Ok(NodeId(2)));
     }
 
     #[test]
@@ -563,39 +566,39 @@ mod tests {
             known_peers.set_position(Position { index, term, checksum: None, epoch, revision });
         }
         let older = Err(HelloRefusal::RolledBack);
-        assert_eq!(check_answer(&mut known_peers, claim(2, 6, 4, (3, 54))), older);
-        assert_eq!(check_answer(&mut known_peers, claim(2, 6, 4, (3, 55))), Ok(NodeId(2)));
+        assert_eq!(check_answer(&mut known_peers, profile(2, 6, 4, (3, 54))), older);
+        assert_eq!(check_answer(&mut known_peers, profile(2, 6, 4, (3, 55))), Ok(NodeId(2)));
     }
 
     #[test]
     fn outdated_copy_with_a_higher_boot_does_not_lock_out_the_original() {
         let mut known_peers = known_peers();
-        let (original, copy) = (claim(2, 5, 3, (3, 60)), claim(2, 9, 3, (3, 40)));
+        let (original, copy) = (profile(2, 5, 3, (3, 60)), profile(2, 9, 3, (3, 40)));
         // A follower has seen no acknowledgements, so it accepts the copy.
-        for claim in [original.clone(), copy, original.clone(), original] {
-            assert_eq!(check_answer(&mut known_peers, claim), Ok(NodeId(2)));
+        for profile in [original.clone(), copy, original.clone(), original] {
+            assert_eq!(check_answer(&mut known_peers, profile), Ok(NodeId(2)));
         }
     }
 
-    fn hello(claim: Claim) -> Hello {
+    fn hello(profile: Profile) -> Hello {
         Hello {
             class: LinkClass::Consensus,
             cluster_name: "c".to_owned(),
             name: "n2".to_owned(),
             to_name: "n1".to_owned(),
             to_node: None,
-            claim,
+            profile,
             overlap: None,
         }
     }
 
     /// Returns a hello of `node`, named `name`, that claims the configuration at `index`.
     fn hello_with_configuration(name: &str, node: u64, index: u64) -> Hello {
-        let mut claim = claim(node, 1, 1, (1, 1));
-        if let ClaimedState::Member { membership, .. } = &mut claim.state {
+        let mut profile = profile(node, 1, 1, (1, 1));
+        if let Affiliation::Member { membership, .. } = &mut profile.state {
             *membership = Index(index);
         }
-        Hello { name: name.to_owned(), claim, ..hello(known_peers().claim()) }
+        Hello { name: name.to_owned(), profile, ..hello(known_peers().profile()) }
     }
 
     #[test]
@@ -622,15 +625,15 @@ mod tests {
     fn only_the_last_removed_nodes_keep_their_marks() {
         let mut known_peers = known_peers();
         let (committed, members) = (known_peers.committed.clone(), known_peers.known.clone());
-        known_peers.mark_claim(&claim(2, 5, 1, (1, 1)));
+        known_peers.mark_profile(&profile(2, 5, 1, (1, 1)));
         for (index, node) in (11..).zip((100..200).rev()) {
-            known_peers.mark_claim(&claim(node, 5, 1, (1, 1)));
+            known_peers.mark_profile(&profile(node, 5, 1, (1, 1)));
             known_peers.set_members((Index(index), committed.clone()), members.clone());
         }
         let kept: Vec<u64> =
             known_peers.take_changed_marks().iter().map(|mark| mark.node.get()).collect();
         assert_eq!(kept, Vec::from_iter([2].into_iter().chain((100..).take(REMOVED_MARKS_MAX))));
-        assert_eq!(known_peers.claims.len(), kept.len());
+        assert_eq!(known_peers.profiles.len(), kept.len());
         let response = |name, node, index| {
             known_peers.answer_hello(&hello_with_configuration(name, node, index))
         };
@@ -644,7 +647,7 @@ mod tests {
     fn members_that_this_node_does_not_know_yet_keep_their_marks() {
         let mut known_peers = known_peers();
         for node in 100..200 {
-            known_peers.mark_claim(&hello_with_configuration("new", node, 500).claim);
+            known_peers.mark_profile(&hello_with_configuration("new", node, 500).profile);
         }
         let (committed, members) = (known_peers.committed.clone(), known_peers.known.clone());
         known_peers.set_members((Index(11), committed), members);
@@ -676,9 +679,9 @@ mod tests {
     fn blank_node_gets_its_identity_after_its_addition_is_committed() {
         let mut known_peers = known_peers();
         let blank = |name: &str, node| {
-            let state = ClaimedState::Blank { members_digest: 5 };
-            let claim = Claim::new(NodeId(node), Boot(1), FORMAT_MIN, state);
-            Hello { name: name.to_owned(), ..hello(claim) }
+            let state = Affiliation::Blank { members_digest: 5 };
+            let profile = Profile::new(NodeId(node), Boot(1), FORMAT_MIN, state);
+            Hello { name: name.to_owned(), ..hello(profile) }
         };
         let refused = HelloAnswer::Refused;
         assert_eq!(known_peers.answer_hello(&blank("n3", 3)), refused(HelloRefusal::Unknown));

@@ -9,7 +9,7 @@ use crate::raft::{Body, Payload};
 use crate::replica::tests::cluster::{Cluster, hello, lease, put};
 use crate::replica::{Event, Options, Ticket};
 use crate::state::{Bind, Operation, Outcome};
-use crate::wire::{Claim, FORMAT, FORMAT_MIN, HelloAnswer, HelloRefusal, decode_stamped};
+use crate::wire::{FORMAT, FORMAT_MIN, HelloAnswer, HelloRefusal, Profile, decode_stamped};
 
 const TIMEOUT: Span = Span::from_secs(5);
 
@@ -26,15 +26,17 @@ fn the_format_rises_when_the_last_member_can_read_the_next_one() {
     let leader = cluster.elect();
     let known_peers = cluster.replicas[&leader].shared_known_peers();
     let others: Vec<NodeId> = cluster.replicas.keys().copied().filter(|&it| it != leader).collect();
-    let mut claims = Vec::new();
+    let mut profiles = Vec::new();
     for other in &others {
         let known_peers = cluster.replicas[other].shared_known_peers();
-        claims.push(known_peers.lock().expect("no test panics with it").claim());
+        profiles.push(known_peers.lock().expect("no test panics with it").profile());
     }
     // One member has not connected to this leader yet. Then it is still the old version.
-    let old = Claim { format: FORMAT_MIN, ..claims[1].clone() };
-    for (claim, format) in [(&claims[0], FORMAT_MIN), (&old, FORMAT_MIN), (&claims[1], FORMAT)] {
-        known_peers.lock().expect("no test panics with it").mark_claim(claim);
+    let old = Profile { format: FORMAT_MIN, ..profiles[1].clone() };
+    for (profile, format) in
+        [(&profiles[0], FORMAT_MIN), (&old, FORMAT_MIN), (&profiles[1], FORMAT)]
+    {
+        known_peers.lock().expect("no test panics with it").mark_profile(profile);
         let ticket = cluster.submit(others[0], put("k", "1"), TIMEOUT);
         cluster.advance(Span::from_secs(1));
         assert!(matches!(cluster.answer(others[0], ticket), Some(Ok(_))));
@@ -170,9 +172,9 @@ fn nothing_is_served_until_the_raise_is_committed_and_the_next_leader_repeats_it
 fn a_peer_that_reads_only_old_formats_is_refused_although_the_state_has_one() {
     let cluster = Cluster::begun_in(OLD, 3, &Options::default());
     let known_peers = |node| cluster.replicas[&NodeId(node)].shared_known_peers();
-    let claim = known_peers(2).lock().unwrap().claim();
+    let profile = known_peers(2).lock().unwrap().profile();
     let respond = |format| {
-        let hello = hello("n2", Claim { format, ..claim.clone() });
+        let hello = hello("n2", Profile { format, ..profile.clone() });
         known_peers(1).lock().unwrap().answer_hello(&hello)
     };
     assert_eq!(respond(FORMAT_MIN - 1), HelloAnswer::Refused(HelloRefusal::Format));

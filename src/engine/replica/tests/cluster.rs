@@ -24,8 +24,8 @@ use crate::state::{
 };
 use crate::storage::{Cut, Identity, RecoveredLog, StateStore};
 use crate::wire::{
-    Claim, ClaimedState, FORMAT, Genesis, Hello, HelloAnswer, LinkClass, MembersAction,
-    MembersReply, PeerMessage, encode_frame,
+    Affiliation, FORMAT, Genesis, Hello, HelloAnswer, LinkClass, MembersAction, MembersReply,
+    PeerMessage, Profile, encode_frame,
 };
 
 pub(crate) struct Cluster {
@@ -268,14 +268,14 @@ impl Cluster {
         if !self.replicas.contains_key(&to) || !sender.contacts().contains_key(&to) {
             return false;
         }
-        let claim = sender.shared_known_peers().lock().expect("no test panics with it").claim();
+        let profile = sender.shared_known_peers().lock().expect("no test panics with it").profile();
         let name = self.names.get(&from).cloned().unwrap_or(format!("n{from}"));
-        let hello = hello(&name, claim);
+        let hello = hello(&name, profile);
         let known_peers = self.replicas[&to].shared_known_peers();
         let mut known_peers = known_peers.lock().expect("no test panics with it");
         let is_in = matches!(known_peers.answer_hello(&hello), HelloAnswer::Accepted { .. });
         if is_in {
-            known_peers.mark_claim(&hello.claim);
+            known_peers.mark_profile(&hello.profile);
         }
         is_in
     }
@@ -283,11 +283,11 @@ impl Cluster {
     /// A blank node asks `via` for its cluster, and starts as a member. Returns false if `via`
     /// refuses.
     pub(crate) fn join(&mut self, node: NodeId, name: &str, via: NodeId) -> bool {
-        let state = ClaimedState::Blank { members_digest: 0 };
-        let claim = Claim::new(node, Boot(1), FORMAT, state);
+        let state = Affiliation::Blank { members_digest: 0 };
+        let profile = Profile::new(node, Boot(1), FORMAT, state);
         let known_peers = self.replicas[&via].shared_known_peers();
         let answer =
-            known_peers.lock().expect("no test panics with it").answer_hello(&hello(name, claim));
+            known_peers.lock().expect("no test panics with it").answer_hello(&hello(name, profile));
         let HelloAnswer::Genesis(genesis) = answer else { return false };
         let mut log = blank_log(node, 1);
         log.identity.name = name.to_owned();
@@ -511,14 +511,14 @@ impl Cluster {
     }
 }
 
-pub(crate) fn hello(name: &str, claim: Claim) -> Hello {
+pub(crate) fn hello(name: &str, profile: Profile) -> Hello {
     Hello {
         class: LinkClass::Consensus,
         cluster_name: "test".to_owned(),
         name: name.to_owned(),
         to_name: String::new(),
         to_node: None,
-        claim,
+        profile,
         overlap: None,
     }
 }

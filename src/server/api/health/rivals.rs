@@ -20,10 +20,10 @@ const GUIDE: &str = "see \"Two clusters are running\" in docs/operations/recover
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Makes the hellos of this node say whether it serves. Runs as long as the API is served.
-pub(in crate::api) async fn claim_service(node: &Node) -> Infallible {
+pub(in crate::api) async fn state_service(node: &Node) -> Infallible {
     let mut changes = node.follow(Topic::Status);
     loop {
-        node.claim_to_serve(serves(node, &node.status()));
+        node.state_whether_serving(serves(node, &node.status()));
         tokio::select! {
             () = changes.changed() => {}
             () = sleep_at_most(INTERVAL) => {}

@@ -30,7 +30,7 @@ use crate::api::context::Context;
 use crate::api::context::services::Services;
 use crate::api::health::journal::log_problems;
 use crate::api::health::relay::relay_concerns;
-use crate::api::health::rivals::claim_service;
+use crate::api::health::rivals::state_service;
 use crate::api::health::unreachable::mark_unreachable;
 use crate::api::routes::{priority, route};
 use crate::api::services::behind;
@@ -114,7 +114,7 @@ impl Entrance {
                 }))
             }
             Self::Metrics => Box::pin(metrics_port::respond(context, request)).await,
-            Self::Unix if entry.shortage.is_some() || priority::claims_reserve(&request) => {
+            Self::Unix if entry.shortage.is_some() || priority::asks_for_reserve(&request) => {
                 Ok(Box::pin(respond_with_reserve(context, request, entry)).await)
             }
             Self::Unix => Ok(route::respond(context, request).await),
@@ -197,7 +197,7 @@ pub async fn serve(
             never = log_problems(context.clone()) => match never {},
             never = relay_concerns(&context.node) => match never {},
             never = mark_unreachable(&context.services) => match never {},
-            never = claim_service(&context.node) => match never {},
+            never = state_service(&context.node) => match never {},
             never = context.grants.end_locks() => match never {},
             never = context.grants.clone().end_inherited() => match never {},
             never = elections::hand_over(context.clone()) => match never {},
@@ -396,7 +396,7 @@ async fn respond_with_reserve(
     entry: &ConnectionEntry,
 ) -> Response<Body> {
     let result = match entry.admit(route::priority_of(context, &request)) {
-        Ok(()) if priority::claims_reserve(&request) => {
+        Ok(()) if priority::asks_for_reserve(&request) => {
             return route::respond(context, request).await;
         }
         Ok(()) => Ok(route::respond(context, request).await),

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::permit::Requester;
 use crate::api::context::Context;
 use crate::api::tables::bound::ReleaseGuard;
-use crate::host::{Claim, Counted, Quota, Room};
+use crate::host::{Counted, Quota, QuotaShare, Room};
 use crate::sidecar::http::problem::ApiError;
 
 impl Context {
@@ -33,11 +33,11 @@ impl Context {
         operation: Operation,
     ) -> Result<Outcome, ApiError> {
         let started = Instant::now();
-        let claims = self.claim_quotas(requester, &operation).await?;
+        let shares = self.take_quota_shares(requester, &operation).await?;
         let Requester { idempotency, timeout, .. } = requester.since(started);
         let outcome =
             self.node.submit_under(fence, author, operation, idempotency.cloned(), timeout).await?;
-        claims.into_iter().for_each(Claim::finish);
+        shares.into_iter().for_each(QuotaShare::finish);
         Ok(outcome)
     }
 
@@ -48,43 +48,45 @@ impl Context {
         operation: Operation,
     ) -> Result<(Outcome, ReleaseGuard), ApiError> {
         let started = Instant::now();
-        let claims = self.claim_quotas(requester, &operation).await?;
+        let shares = self.take_quota_shares(requester, &operation).await?;
         let Requester { idempotency, timeout, .. } = requester.since(started);
         let submitted =
             self.bound.submit(self.node.clone(), operation, idempotency.cloned(), timeout).await?;
-        claims.into_iter().for_each(Claim::finish);
+        shares.into_iter().for_each(QuotaShare::finish);
         Ok(submitted)
     }
 
-    /// Claims room for the leases and bytes that an operation adds. The caller submits the
-    /// operation, and finishes the claims when it has the outcome.
-    pub async fn claim_quotas(
+    /// Takes room for the leases and bytes that an operation adds. The caller submits the
+    /// operation, and finishes the shares when it has the outcome.
+    pub async fn take_quota_shares(
         &self,
         requester: &Requester<'_>,
         operation: &Operation,
-    ) -> Result<Vec<Claim>, ApiError> {
-        // All requests claim in the order of the rules, so no two of them wait for each other.
-        let mut claims = Vec::new();
+    ) -> Result<Vec<QuotaShare>, ApiError> {
+        // All requests take their shares in the order of the rules, so no two of them wait for each
+        // other.
+        let mut shares = Vec::new();
         let started = Instant::now();
         for quota in self.services.host.access().quotas_of(requester.subject) {
-            claims.extend(self.claim_quota(&quota, &requester.since(started), operation).await?);
+            shares
+                .extend(self.take_quota_share(&quota, &requester.since(started), operation).await?);
         }
-        Ok(claims)
+        Ok(shares)
     }
 
-    async fn claim_quota(
+    async fn take_quota_share(
         &self,
         quota: &Arc<Quota>,
         requester: &Requester<'_>,
         operation: &Operation,
-    ) -> Result<Option<Claim>, ApiError> {
+    ) -> Result<Option<QuotaShare>, ApiError> {
         let node = self.node.owner();
         let uid = requester.subject.uid();
         let started = Instant::now();
         let deadline = started + requester.timeout.as_duration();
         let mut is_newest = false;
         loop {
-            let claim_ended = quota.claim_ended();
+            let share_ended = quota.share_ended();
             let unsettled = quota.unsettled(uid);
             let room = {
                 let view = self.node.view();
@@ -95,17 +97,17 @@ impl Context {
                 {
                     return Ok(None);
                 }
-                quota.claim(machine, node, uid, self.priority, operation)
+                quota.take_share(machine, node, uid, self.priority, operation)
             };
 
             match room {
                 Room::NotNeeded => return Ok(None),
-                Room::Claimed(claim) => return Ok(Some(claim)),
+                Room::Taken(share) => return Ok(Some(share)),
                 Room::Undecided => {
                     if let Some(mark) = unsettled {
                         self.wait_for_earlier_writes(&requester.since(started)).await?;
                         quota.settle(uid, mark);
-                    } else if timeout_at(deadline, claim_ended).await.is_err() {
+                    } else if timeout_at(deadline, share_ended).await.is_err() {
                         let detail = format!("other requests have claimed the rest of `{quota}`");
                         return Err(ApiError::too_many(detail));
                     }

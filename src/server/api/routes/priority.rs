@@ -15,7 +15,7 @@ use crate::sidecar::http::request::ApiRequest;
 static RESERVE: HeaderName = HeaderName::from_static(RESERVE_HEADER);
 
 /// Returns true if the request has the header that claims the reserve.
-pub fn claims_reserve(request: &ApiRequest) -> bool {
+pub fn asks_for_reserve(request: &ApiRequest) -> bool {
     request.parts.headers.get(&RESERVE).is_some_and(|it| it == "true" || it == "half")
 }
 
@@ -24,7 +24,7 @@ pub fn of(context: &Context, request: &ApiRequest, route: &Route) -> Priority {
     if context.agent.is_some() {
         return Priority::Application;
     }
-    if claims_reserve(request) || is_never_for_applications(route) {
+    if asks_for_reserve(request) || is_never_for_applications(route) {
         if context.may(&request.subject, RequiredRight::Admin) {
             let is_half = request.parts.headers.get(&RESERVE).is_some_and(|it| it == "half");
             return if is_half { Priority::Supervisor } else { Priority::System };

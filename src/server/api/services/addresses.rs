@@ -4,7 +4,7 @@
 
 use http::StatusCode;
 use quorumd_client::messages::{
-    AddressClaim, AddressHolder, AddressesAnswer, ServiceId, ServiceKind,
+    AddressHolder, AddressesAnswer, ServiceId, ServiceKind, VirtualIps,
 };
 use quorumd_engine::state::StateMachine;
 
@@ -28,14 +28,14 @@ pub(in crate::api) async fn list(context: &Context, request: ApiRequest) -> ApiR
 
     let params = request.params(&["consistency", "ips", "min_revision", "segment"])?;
     let [ips, segment] = ["ips", "segment"].map(|name| params.bytes(name).unwrap_or_default());
-    let claim =
-        AddressClaim::parse(&String::from_utf8_lossy(&ips), &String::from_utf8_lossy(&segment));
-    let claim =
-        claim.ok_or_else(|| ApiError::invalid("\"ips\" must be IPs, separated by commas"))?;
+    let virtual_ips =
+        VirtualIps::parse(&String::from_utf8_lossy(&ips), &String::from_utf8_lossy(&segment));
+    let virtual_ips =
+        virtual_ips.ok_or_else(|| ApiError::invalid("\"ips\" must be IPs, separated by commas"))?;
     context.wait_until_fresh(params.consistency()?, params.timeout()?).await?;
 
     let status = context.node.status();
-    let holders = holders(&context.node.view().machine, &status, &own, &claim);
+    let holders = holders(&context.node.view().machine, &status, &own, &virtual_ips);
     Ok(json(StatusCode::OK, &AddressesAnswer { holders }, StoreVersion::of(&context.node.view())))
 }
 
@@ -43,18 +43,18 @@ fn holders(
     machine: &StateMachine,
     status: &NodeStatus,
     own: &ServiceId,
-    wanted: &AddressClaim,
+    wanted: &VirtualIps,
 ) -> Vec<AddressHolder> {
     let holder = |leader: Leader| {
-        let address = claim_of(machine, &leader)?.conflict(wanted)?.to_string();
+        let address = virtual_ips_of(machine, &leader)?.conflict(wanted)?.to_string();
         Some(AddressHolder { address, service: leader.id.name, node: leader.node })
     };
     leaders::all(machine, status).filter(|leader| leader.id != *own).filter_map(holder).collect()
 }
 
-fn claim_of(machine: &StateMachine, leader: &Leader) -> Option<AddressClaim> {
-    if let Some(claim) = AddressClaim::from_value(&leader.entry.value) {
-        return Some(claim);
+fn virtual_ips_of(machine: &StateMachine, leader: &Leader) -> Option<VirtualIps> {
+    if let Some(virtual_ips) = VirtualIps::from_value(&leader.entry.value) {
+        return Some(virtual_ips);
     }
 
     // A supervisor of 0.7.0 claims nothing, and its entry may be adopted after a maintenance.

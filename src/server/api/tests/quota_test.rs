@@ -238,10 +238,11 @@ async fn a_write_without_an_outcome_counts_until_a_later_write_is_applied() {
         condition: Condition::None,
     };
     let own = node.status().replica.node;
-    let claim =
-        || quotas[0].claim(&node.view().machine, own, subject.uid(), Priority::Application, &put);
-    assert!(matches!(claim(), Room::Claimed(_)));
-    assert!(matches!(claim(), Room::Undecided));
+    let take = || {
+        quotas[0].take_share(&node.view().machine, own, subject.uid(), Priority::Application, &put)
+    };
+    assert!(matches!(take(), Room::Taken(_)));
+    assert!(matches!(take(), Room::Undecided));
 
     assert_eq!(expect(&server, "PUT /v1/kv/t/c", "1", 201).await["revision"], before + 1);
     expect(&server, "PUT /v1/kv/t/d", "1", 507).await;

@@ -268,9 +268,9 @@ async fn dial(
         // A dial that panicked counts as failed, and is repeated.
         let Ok((name, join, found)) = dialed else { continue };
         match found {
-            Some(Responder { claim, .. }) => {
+            Some(Responder { profile, .. }) => {
                 schedule.next.remove(&name);
-                responding.push((name, join, claim.node));
+                responding.push((name, join, profile.node));
             }
             None => schedule.failed(name, Instant::now()),
         }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorumd_base::{NodeId, Span, log};
 use quorumd_engine::replica::MemberStatus;
-use quorumd_engine::wire::ClaimedState;
+use quorumd_engine::wire::Affiliation;
 use tokio::task::JoinSet;
 
 use super::membership;
@@ -68,12 +68,12 @@ struct Vacancy {
 }
 
 impl Vacancy {
-    fn is_for(&self, Responder { address, claim, .. }: &Responder) -> bool {
+    fn is_for(&self, Responder { address, profile, .. }: &Responder) -> bool {
         // A node with data was given up, or replaced while its volume was not mounted. Anywhere but
         // at the voter's own address, it may be a host that an operator has retired.
-        let is_empty = matches!(claim.state, ClaimedState::Blank { .. });
-        let is_back = *address == self.recorded.address || Some(claim.node) == self.given_up;
-        claim.node != self.old && (is_empty || is_back)
+        let is_empty = matches!(profile.state, Affiliation::Blank { .. });
+        let is_back = *address == self.recorded.address || Some(profile.node) == self.given_up;
+        profile.node != self.old && (is_empty || is_back)
     }
 }
 
@@ -90,7 +90,7 @@ async fn replace(node: Node, vacancy: Vacancy) {
     let is_stated = addresses.contains(&found.address.as_str());
     if !is_stated {
         let is_gone = silence(&node.status(), *old).is_some_and(|time| time >= GONE_AFTER);
-        if !is_gone || node.search(name, &addresses, |it| it.claim.node == *old).await.is_some() {
+        if !is_gone || node.search(name, &addresses, |it| it.profile.node == *old).await.is_some() {
             return;
         }
     }
@@ -105,7 +105,7 @@ async fn replace(node: Node, vacancy: Vacancy) {
     // A host name stays, because DNS will catch up.
     let is_host_name = listed.parse::<SocketAddr>().is_err();
     let address = if is_host_name && !is_stated { listed.clone() } else { found.address };
-    wanted.voters.insert(found.claim.node, Member { name: name.clone(), address });
+    wanted.voters.insert(found.profile.node, Member { name: name.clone(), address });
     if request(&node, &status, wanted).await {
         log::warn!(name, "a voter has lost its data, and a new node replaces it");
     }

@@ -14,8 +14,8 @@ use quorumd_base::{Epoch, NodeId, Span, log};
 use quorumd_engine::raft::Member;
 use quorumd_engine::split_brain::encounters::Encounters;
 use quorumd_engine::wire::{
-    Claim, ClaimedState, FORMAT_MIN, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest,
-    LinkClass,
+    Affiliation, FORMAT_MIN, Hello, HelloAnswer, HelloRefusal, JoinAnswer, JoinRequest, LinkClass,
+    Profile,
 };
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -54,7 +54,7 @@ impl Introducer {
             name: self.name.clone(),
             to_name: to_name.to_owned(),
             to_node: None,
-            claim: self.peer_auth.claim(),
+            profile: self.peer_auth.profile(),
             overlap: None,
         }
     }
@@ -76,7 +76,7 @@ pub struct Introduced {
 /// A node that a search has found.
 pub(crate) struct Responder {
     pub(crate) address: String,
-    pub(crate) claim: Claim,
+    pub(crate) profile: Profile,
     /// The first key of its certificate.
     pub(crate) first_key: Option<Pin>,
 }
@@ -103,7 +103,7 @@ impl Node {
     }
 
     /// Sets whether the hellos of this node say that it serves applications.
-    pub(crate) fn claim_to_serve(&self, serves: bool) {
+    pub(crate) fn state_whether_serving(&self, serves: bool) {
         self.shared.introducer.peer_auth.set_serves(serves);
     }
 
@@ -129,8 +129,8 @@ impl Node {
         name: &str,
         address: &str,
     ) -> Result<Introduced, IntroductionError> {
-        let (claim, _) = self.identify(name, address).await?;
-        Ok(Introduced { node: claim.node })
+        let (profile, _) = self.identify(name, address).await?;
+        Ok(Introduced { node: profile.node })
     }
 
     /// Like [`introduce`](Self::introduce), but returns the whole claim, and the first key of the
@@ -139,7 +139,7 @@ impl Node {
         &self,
         name: &str,
         address: &str,
-    ) -> Result<(Claim, Option<Pin>), IntroductionError> {
+    ) -> Result<(Profile, Option<Pin>), IntroductionError> {
         self.identify_at(name, address, Origin::Stated).await
     }
 
@@ -170,10 +170,10 @@ impl Node {
                     sleep(HEAD_START).await;
                 }
                 let identified = node.identify_at(&name, &address, origin).await;
-                let (claim, first_key) = identified
+                let (profile, first_key) = identified
                     .inspect_err(|error| log::debug!(name, address, %error, "node not found"))
                     .ok()?;
-                Some(Responder { address, claim, first_key })
+                Some(Responder { address, profile, first_key })
             });
         }
         while let Some(dialed) = dials.join_next().await {
@@ -195,7 +195,7 @@ impl Node {
         drop(call);
 
         // Only a node of the same cluster accepts this one, or says that it was removed.
-        if let Ok((Claim { state: ClaimedState::Member { .. }, .. }, _))
+        if let Ok((Profile { state: Affiliation::Member { .. }, .. }, _))
         | Err(IntroductionError::Refused(HelloRefusal::Removed)) =
             self.identify(&name, address).await
         {
@@ -208,22 +208,22 @@ impl Node {
         name: &str,
         address: &str,
         origin: Origin,
-    ) -> Result<(Claim, Option<Pin>), IntroductionError> {
+    ) -> Result<(Profile, Option<Pin>), IntroductionError> {
         let introducer = &self.shared.introducer;
         let socket = introducer.hints.originals.connect(name, address).await;
         let socket = socket.map_err(IntroductionError::Peer)?;
-        // Connecting can take long, and a claim from before would look rolled back.
+        // Connecting can take long, and a profile from before would look rolled back.
         let hello = introducer.hello(name);
         let identified = identify(&introducer.tls.current(), socket, origin, &hello).await;
         let (response, first_key) = identified.map_err(IntroductionError::Peer)?;
         match response {
-            HelloAnswer::Accepted { claim } | HelloAnswer::Blank { claim }
-                if claim.format < self.view().machine.format().max(FORMAT_MIN) =>
+            HelloAnswer::Accepted { profile } | HelloAnswer::Blank { profile }
+                if profile.format < self.view().machine.format().max(FORMAT_MIN) =>
             {
                 Err(IntroductionError::Refused(HelloRefusal::Format))
             }
-            HelloAnswer::Accepted { claim } | HelloAnswer::Blank { claim } => {
-                Ok((claim, first_key))
+            HelloAnswer::Accepted { profile } | HelloAnswer::Blank { profile } => {
+                Ok((profile, first_key))
             }
             HelloAnswer::Genesis(_) | HelloAnswer::Rival { .. } => Err(IntroductionError::Odd),
             HelloAnswer::Refused(refusal) => Err(IntroductionError::Refused(refusal)),

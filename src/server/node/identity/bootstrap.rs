@@ -28,9 +28,9 @@ pub(crate) struct BlankNode<'a> {
 type Greeted = (Greeting, Result<HelloAnswer, DialError>);
 
 impl BlankNode<'_> {
-    /// Returns the cluster's identity once it is known. Waits for ever while members are missing, or
-    /// while the cluster does not know this node, because an operator may start or add hosts at any
-    /// time.
+    /// Returns the cluster's identity once it is known. Waits for ever while members are missing,
+    /// or while the cluster does not know this node, because an operator may start or add hosts at
+    /// any time.
     pub(crate) async fn find_cluster(&self) -> Result<Genesis, StartError> {
         let mut dials = JoinSet::new();
         let mut request = None;
@@ -113,7 +113,7 @@ impl BlankNode<'_> {
             name: self.name.to_owned(),
             to_name: greeting.name.clone(),
             to_node: None,
-            claim: greeting.own.clone(),
+            profile: greeting.own.clone(),
             overlap: None,
         };
         async move {

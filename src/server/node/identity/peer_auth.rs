@@ -10,7 +10,7 @@ use quorumd_base::{Boot, Epoch, JOIN_PREFIX, NodeId, lock, read_lock};
 use quorumd_engine::bootstrap::Bootstrap;
 use quorumd_engine::replica::{KnownPeers, View};
 use quorumd_engine::split_brain::encounters::Encounters;
-use quorumd_engine::wire::{Claim, Hello, HelloAnswer, HelloRefusal, LinkClass};
+use quorumd_engine::wire::{Hello, HelloAnswer, HelloRefusal, LinkClass, Profile};
 use tokio::sync::{Notify, mpsc};
 
 use super::continuity::Continuity;
@@ -61,7 +61,7 @@ pub(crate) enum PeerReport {
 /// Recognizes the hellos that this daemon has sent to itself.
 pub(crate) struct SelfProbe {
     /// A random boot marks each hello, because a copy can have the same real boot as the original.
-    /// Nobody remembers the claim of an introduction.
+    /// Nobody remembers the profile of an introduction.
     pub(crate) under_way: Mutex<BTreeSet<Boot>>,
     /// Holds a permit if a peer has refused this daemon in the way in which it refuses a copy.
     pub(crate) due: Notify,
@@ -74,7 +74,7 @@ impl SelfProbe {
 
     /// Must see each hello before this daemon responds to it.
     fn observe(&self, hello: &Hello) {
-        lock(&self.under_way).remove(&hello.claim.boot);
+        lock(&self.under_way).remove(&hello.profile.boot);
     }
 }
 
@@ -141,25 +141,25 @@ impl NodePeerAuth {
     }
 
     /// Completes the `response` to a probe.
-    fn respond_to_probe(&self, hello: &Hello, response: HelloAnswer, own: Claim) -> HelloAnswer {
+    fn respond_to_probe(&self, hello: &Hello, response: HelloAnswer, own: Profile) -> HelloAnswer {
         // A probe gets no link, so the age of its sender's data does not matter.
         let response = match response {
             HelloAnswer::Refused(HelloRefusal::RolledBack | HelloRefusal::Removed) => {
-                HelloAnswer::Accepted { claim: own.clone() }
+                HelloAnswer::Accepted { profile: own.clone() }
             }
             response => response,
         };
 
         // The sender may be a copy, so its testimony counts only if its address confirms it.
-        if hello.claim.recovery.is_some() {
+        if hello.profile.recovery.is_some() {
             self.suspect(&hello.name);
         }
-        self.encounters().reports.respond(&hello.claim, own, response, Clock.host_time())
+        self.encounters().reports.respond(&hello.profile, own, response, Clock.host_time())
     }
 
     /// Notes the hello of a node of another cluster, and returns the refusal.
     fn respond_to_stranger(&self, hello: &Hello, known_peers: &KnownPeers) -> HelloAnswer {
-        let (own, voters) = (known_peers.claim(), known_peers.voters());
+        let (own, voters) = (known_peers.profile(), known_peers.voters());
         let response = self.encounters().meet_stranger(hello, own, &voters, Clock.instant());
         if hello.overlap.is_some() {
             self.overlap_reported.notify_one();
@@ -176,8 +176,8 @@ impl NodePeerAuth {
     ///
     /// `RolledBack` ends the process when the same voter sends it twice in a row. One voter must be
     /// enough: only the leader that received an acknowledgement remembers it. The second response
-    /// refers to a new claim of this node, so an outdated claim does not end the process. After a
-    /// false alarm, the supervisor restarts the process and the node continues. A node whose disk
+    /// refers to a new profile of this node, so an outdated profile does not end the process. After
+    /// a false alarm, the supervisor restarts the process and the node continues. A node whose disk
     /// was rolled back is rejected again. A process that can disprove the refusal goes on
     /// (`continuity.rs`).
     ///
@@ -254,24 +254,24 @@ impl NodePeerAuth {
 }
 
 impl PeerAuth for NodePeerAuth {
-    fn claim(&self) -> Claim {
+    fn profile(&self) -> Profile {
         let known_peers = self.known_peers();
         let mut known_peers = lock(&known_peers);
         known_peers.set_time(Clock.now().wall);
-        known_peers.claim()
+        known_peers.profile()
     }
 
     fn answer_hello(&self, hello: &Hello) -> HelloAnswer {
         self.self_probe.observe(hello);
 
-        // This is read first, or the claim could go into a table that has just been replaced.
+        // This is read first, or the profile could go into a table that has just been replaced.
         let has_replica = self.has_replica.load(Ordering::Acquire);
         let known_peers = self.known_peers();
         let mut known_peers = lock(&known_peers);
         known_peers.set_time(Clock.now().wall);
         let response = known_peers.answer_hello(hello);
         if is_probe(hello) {
-            return self.respond_to_probe(hello, response, known_peers.claim());
+            return self.respond_to_probe(hello, response, known_peers.profile());
         }
         if known_peers.cluster().is_none() {
             let response = self.bootstrap().respond(hello, response, Clock.instant());
@@ -279,7 +279,9 @@ impl PeerAuth for NodePeerAuth {
             return response;
         }
         match &response {
-            HelloAnswer::Accepted { claim } if hello.to_node.is_some_and(|it| it != claim.node) => {
+            HelloAnswer::Accepted { profile }
+                if hello.to_node.is_some_and(|it| it != profile.node) =>
+            {
                 if self.has_voter_list {
                     self.encounters().expecting_successor.set(hello.name.clone(), Clock.instant());
                 }
@@ -288,7 +290,7 @@ impl PeerAuth for NodePeerAuth {
                 if !has_replica {
                     return HelloAnswer::Refused(HelloRefusal::NotReady);
                 }
-                known_peers.mark_claim(&hello.claim);
+                known_peers.mark_profile(&hello.profile);
                 // A peer that dials this node knows it as a member, but has not checked its log.
                 if lock(&self.refusals).get(&hello.name) != Some(&HelloRefusal::RolledBack) {
                     self.forget_refusal(&hello.name);
@@ -306,9 +308,9 @@ impl PeerAuth for NodePeerAuth {
     fn marks(&self) -> Marks {
         let known_peers = self.known_peers();
         let marks = lock(&known_peers).current_marks();
-        Marks::new(move |claim| {
-            let mark = marks.iter().find(|mark| mark.node == claim.node);
-            mark.is_some_and(|mark| lock(&known_peers).is_older_than(claim, mark))
+        Marks::new(move |profile| {
+            let mark = marks.iter().find(|mark| mark.node == profile.node);
+            mark.is_some_and(|mark| lock(&known_peers).is_older_than(profile, mark))
         })
     }
 
@@ -328,9 +330,9 @@ impl PeerAuth for NodePeerAuth {
         let mut known_peers = lock(&known_peers);
         let accepted = known_peers.accept_answer(peer_name, response);
         match response {
-            HelloAnswer::Accepted { claim, .. } if accepted.is_ok() => {
+            HelloAnswer::Accepted { profile, .. } if accepted.is_ok() => {
                 self.forget_refusal(peer_name);
-                known_peers.mark_claim(claim);
+                known_peers.mark_profile(profile);
             }
             HelloAnswer::Refused(refusal) => {
                 if matches!(refusal.general(), HelloRefusal::NotReady | HelloRefusal::RolledBack) {
@@ -370,20 +372,27 @@ mod tests {
     use quorumd_base::{Boot, Index, Instant, NodeId, Rng};
     use quorumd_engine::bootstrap::{Bootstrap, Seed, StartMode};
     use quorumd_engine::replica::KnownPeers;
-    use quorumd_engine::wire::{Claim, FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass};
+    use quorumd_engine::wire::{FORMAT, Hello, HelloAnswer, HelloRefusal, LinkClass, Profile};
     use tokio::sync::mpsc::UnboundedReceiver;
 
     use super::{NodePeerAuth, PeerReport};
     use crate::peer::PeerAuth;
 
-    fn claim(node: u64) -> Claim {
+    fn profile(node: u64) -> Profile {
         let state = crate::fixtures::member_state();
-        Claim::new(NodeId(node), Boot(1), FORMAT, state)
+        Profile::new(NodeId(node), Boot(1), FORMAT, state)
     }
 
     fn bootstrap() -> Bootstrap {
         let seeds = [("n1".to_owned(), Seed { address: "n1:1".to_owned(), voter: true })].into();
-        Bootstrap::new("n1".to_owned(), seeds, StartMode::New, claim(1), Rng::new(1), Instant::ZERO)
+        Bootstrap::new(
+            "n1".to_owned(),
+            seeds,
+            StartMode::New,
+            profile(1),
+            Rng::new(1),
+            Instant::ZERO,
+        )
     }
 
     /// Returns the `NodePeerAuth` of the first of `count` voters, and its reports.
@@ -391,7 +400,7 @@ mod tests {
         let membership = crate::fixtures::voters(count);
         let genesis = crate::fixtures::genesis(membership.clone());
         let committed = (Index(5), membership);
-        let known_peers = KnownPeers::member(claim(1), genesis, committed, Vec::new());
+        let known_peers = KnownPeers::member(profile(1), genesis, committed, Vec::new());
         // The node has started when n2 was the only voter.
         NodePeerAuth::new(known_peers, ["n2".to_owned()].into(), bootstrap())
     }
@@ -406,7 +415,7 @@ mod tests {
             name: "n2".to_owned(),
             to_name: "n1".to_owned(),
             to_node: Some(NodeId(1)),
-            claim: claim(2),
+            profile: profile(2),
             overlap: None,
         };
 
@@ -438,12 +447,13 @@ mod tests {
     #[test]
     fn strangers_end_no_node_that_has_had_a_link_or_is_of_a_declared_cluster() {
         let (linked, reports_of_linked) = peer_auth(3);
-        linked.accept_answer("n2", &HelloAnswer::Accepted { claim: claim(2) }).unwrap();
+        linked.accept_answer("n2", &HelloAnswer::Accepted { profile: profile(2) }).unwrap();
 
         let membership = crate::fixtures::voters(3);
         let mut genesis = crate::fixtures::genesis(membership.clone());
         genesis.revision = Some(quorumd_base::Revision(9));
-        let known_peers = KnownPeers::member(claim(1), genesis, (Index(5), membership), Vec::new());
+        let known_peers =
+            KnownPeers::member(profile(1), genesis, (Index(5), membership), Vec::new());
         let declared = NodePeerAuth::new(known_peers, [].into(), bootstrap());
 
         for (peer_auth, mut reports) in [(linked, reports_of_linked), declared] {
@@ -483,7 +493,7 @@ mod tests {
             let _ = peer_auth.accept_answer(by, &HelloAnswer::Refused(HelloRefusal::Removed));
         }
         assert!(matches!(reports.try_recv(), Ok(PeerReport::Removed(true))));
-        let accepted = HelloAnswer::Accepted { claim: claim(2) };
+        let accepted = HelloAnswer::Accepted { profile: profile(2) };
         assert_eq!(peer_auth.accept_answer("n2", &accepted), Ok(NodeId(2)));
         assert!(matches!(reports.try_recv(), Ok(PeerReport::Removed(false))));
     }
@@ -500,7 +510,7 @@ mod tests {
             let _ = peer_auth.accept_answer(by, &refused);
             assert!(!has_ended(), "{by} is no voter, or may have read an old claim");
         }
-        let accepted = HelloAnswer::Accepted { claim: claim(2) };
+        let accepted = HelloAnswer::Accepted { profile: profile(2) };
         assert_eq!(
             peer_auth.accept_answer("n2", &accepted),
             Ok(NodeId(2)),

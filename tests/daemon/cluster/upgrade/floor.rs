@@ -13,7 +13,7 @@ use quorumd::base::{Boot, Index};
 use quorumd::engine::raft::{Entry, Payload};
 use quorumd::engine::state::{Operation, StateMachine};
 use quorumd::engine::storage::{RaftStore, RecoveredLog, StateStore};
-use quorumd::engine::wire::{ClaimedState, decode_stamped};
+use quorumd::engine::wire::{Affiliation, decode_stamped};
 use tokio::runtime::Runtime;
 
 use super::archive::{check_responses, in_own_network, unpack_cluster, until_upgraded};
@@ -274,9 +274,9 @@ fn a_peer_that_reads_only_format_7_is_refused_as_too_old() {
     let roots = authority.certificate_pem();
     let mut peer = UnauthorizedPeer::new(authority, roots, "n2", SystemTime::now());
     "dev".clone_into(&mut peer.hello.cluster_name);
-    peer.hello.claim.node = log.identity.node;
-    peer.hello.claim.boot = Boot(1_000);
-    peer.hello.claim.state = ClaimedState::Member {
+    peer.hello.profile.node = log.identity.node;
+    peer.hello.profile.boot = Boot(1_000);
+    peer.hello.profile.state = Affiliation::Member {
         cluster: log.genesis.as_ref().unwrap().cluster,
         term: log.hard_state.term,
         last_term: last.term,
@@ -285,7 +285,7 @@ fn a_peer_that_reads_only_format_7_is_refused_as_too_old() {
     };
     let runtime = Runtime::new().unwrap();
     let mut is_accepted = |format| {
-        peer.hello.claim.format = format;
+        peer.hello.profile.format = format;
         runtime.block_on(peer.is_accepted(address.parse().unwrap()))
     };
 

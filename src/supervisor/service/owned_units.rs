@@ -16,14 +16,14 @@ pub const STATES: &str = "/var/lib/quorumd-service";
 pub const FILES: &str = "/etc/quorumd/services";
 const LIST: &str = "units";
 
-/// The claims of all services, as the service `name` sees them.
-pub struct Claims<'a> {
+/// The units of all services, as the service `name` sees them.
+pub struct OwnedUnits<'a> {
     name: &'a str,
     states: PathBuf,
     files: PathBuf,
 }
 
-impl<'a> Claims<'a> {
+impl<'a> OwnedUnits<'a> {
     pub fn new(name: &'a str) -> Self {
         Self { name, states: STATES.into(), files: FILES.into() }
     }
@@ -88,7 +88,7 @@ mod tests {
         let guarded = |name, text: Option<&str>| {
             let file = at(&format!("{name}.yaml"));
             text.map_or_else(|| fs::remove_file(&file), |text| fs::write(&file, text)).unwrap();
-            Claims { name, states: at(""), files: at("") }.guarded_units(&file).join(" ")
+            OwnedUnits { name, states: at(""), files: at("") }.guarded_units(&file).join(" ")
         };
         assert_eq!(guarded("db", Some("units: [a]\nprority: 5")), "a.service");
         fs::create_dir(at("db")).unwrap();
