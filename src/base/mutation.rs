@@ -58,7 +58,7 @@ mutations! {
     /// A follower acknowledges entries before they are on its disk (cockroachdb/cockroach#32631).
     AckBeforeSync,
     /// A new leader adds a virtual IP that the leader of another service has.
-    AddressRivalIgnored,
+    AddressContestIgnored,
     /// A restarted agent forgets that it has asked a member to shorten a lease.
     AgentForgetsShortening,
     /// A restarted agent takes a candidate out of its queue during a step.

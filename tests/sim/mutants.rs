@@ -100,7 +100,7 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
 
 /// Errors that the simulator must find, and that need a lean.
 const LEANING_ERRORS: &[(Mutation, Lean)] = &[
-    (Mutation::AddressRivalIgnored, Lean::Supervisors),
+    (Mutation::AddressContestIgnored, Lean::Supervisors),
     (Mutation::BlankNodeDoesNotListen, Lean::Forming),
     (Mutation::BootEndsLocks, Lean::Leases),
     (Mutation::CandidateDropsLateVote, Lean::Slow),

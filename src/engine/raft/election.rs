@@ -21,7 +21,7 @@ const DISK_PATIENCE_MAX: Span = Span::from_secs(8);
 /// disks and the wait of a witness for its leases.
 const HANDOVER_MAX: Span = Span::from_secs(60);
 
-/// Orders rivals: the more complete log wins, or else the greater id.
+/// Orders opponents: the more complete log wins, or else the greater id.
 type Rank = (Term, Index, NodeId);
 
 impl Raft {
@@ -372,14 +372,14 @@ impl Raft {
         self.request_vote(from, Campaign::PreVote);
     }
 
-    /// Gives up this node's own pre-vote if it has just granted one to a rival of higher rank.
+    /// Gives up this node's own pre-vote if it has just granted one to an opponent of higher rank.
     /// Distant voters campaign before they hear each other, and would all become candidates.
     ///
     /// The higher one still grants the other's pre-vote, because it may be unable to win itself.
     /// That grant comes too late to count, as it travels behind the higher one's own request.
-    fn yield_pre_vote(&mut self, rival: Rank) {
+    fn yield_pre_vote(&mut self, opponent: Rank) {
         mutant!(CrossingPreVotesTie, return);
-        if self.rank() < rival
+        if self.rank() < opponent
             && let State::Candidate(own) | State::PreCandidate(own) = &mut self.state
         {
             own.pre_votes.clear();
@@ -387,9 +387,9 @@ impl Raft {
     }
 
     /// Postpones a campaign that is about to begin, after this node has granted a pre-vote. The
-    /// rival refuses this node while it writes its own vote, but among five voters the others would
-    /// not. Both would then request votes at the same moment. The delay is short, because the rival
-    /// may be unable to win. A witness still comes after the other voters.
+    /// opponent refuses this node while it writes its own vote, but among five voters the others
+    /// would not. Both would then request votes at the same moment. The delay is short, because the
+    /// opponent may be unable to win. A witness still comes after the other voters.
     fn give_head_start(&mut self) {
         let jitter = self.options.campaign_jitter;
         let later = self.turn_between(jitter, jitter.times(2));
@@ -398,12 +398,13 @@ impl Raft {
         }
     }
 
-    /// Shortens the wait of a candidate that has just refused a rival of its own term. If both were
-    /// left without a majority, both would otherwise wait for their election timeouts. Only one of
-    /// the two campaigns again, so that they cannot tie again. The rival's request has taken one
-    /// write. A voter's takes another, and that voter then refuses pre-votes for two more.
-    fn end_tie(&mut self, rival: Rank) {
-        if self.rank() > rival
+    /// Shortens the wait of a candidate that has just refused an opponent of its own term. If both
+    /// were left without a majority, both would otherwise wait for their election timeouts. Only
+    /// one of the two campaigns again, so that they cannot tie again. The opponent's request has
+    /// taken one write. A voter's takes another, and that voter then refuses pre-votes for two
+    /// more.
+    fn end_tie(&mut self, opponent: Rank) {
+        if self.rank() > opponent
             && let State::Candidate(own) = &mut self.state
         {
             let patience = self.options.campaign_jitter + self.now.since(own.began).times(3);

@@ -21,7 +21,7 @@ struct LastStep {
 }
 
 impl Leadership {
-    /// Notes a step. Another token shows that the lease had ended, even if no rival has led.
+    /// Notes a step. Another token shows that the lease had ended, even if nobody else has led.
     pub(super) fn granted(&mut self, uplink: &Uplink, name: &str, token: u64, expires: Instant) {
         let step = LastStep { election: name.to_owned(), token, expires, failed_with: None };
         let last = self.0.replace(step);

@@ -1,8 +1,8 @@
 //! Connects to the member that the search has chosen, or to one that is clearly nearer.
 //!
-//! The other members, its *rivals*, are dialed only if the chosen one has not responded within
-//! [`CLEARLY_NEARER`]. A rival that still connects first is nearer by that much. So the comparison
-//! takes no time, costs nothing within a region, and ends before any TLS handshake.
+//! The other members, its *alternatives*, are dialed only if the chosen one has not responded
+//! within [`CLEARLY_NEARER`]. An alternative that still connects first is nearer by that much. So
+//! the comparison takes no time, costs nothing within a region, and ends before any TLS handshake.
 
 use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
@@ -22,8 +22,8 @@ use crate::peer::transport::tcp_info::round_trip;
 
 /// More than the round trip between two zones, so that agents still spread over those.
 const CLEARLY_NEARER: Duration = Duration::from_millis(10);
-/// So many rivals are dialed at once.
-const RIVALS_MAX: usize = 16;
+/// So many alternatives are dialed at once.
+const ALTERNATIVES_MAX: usize = 16;
 
 /// A TCP connection on which nothing was sent yet.
 pub(super) struct Connected {
@@ -44,7 +44,7 @@ pub(super) struct Connector {
     tried: Arc<Mutex<HashSet<SocketAddr>>>,
 }
 
-/// The dials of the rivals.
+/// The dials of the alternatives.
 struct Race {
     began_at: Instant,
     dials: JoinSet<Option<(usize, Connected)>>,
@@ -79,7 +79,7 @@ impl Connector {
     }
 
     /// Connects to one IP address of a name, because a name may stand for several members. The
-    /// other IP addresses of `all` are its rivals.
+    /// other IP addresses of `all` are its alternatives.
     pub(super) async fn connect(
         self,
         address: String,
@@ -93,7 +93,7 @@ impl Connector {
         let mut race = None;
         let racing = async {
             sleep(CLEARLY_NEARER).await;
-            race.insert(Race::begin(self.rivals(ip, &all))).winner(SYN_REPEATED_AFTER).await
+            race.insert(Race::begin(self.alternatives(ip, &all))).winner(SYN_REPEATED_AFTER).await
         };
         let tcp = tokio::select! {
             biased;
@@ -107,16 +107,16 @@ impl Connector {
             return Ok(chosen);
         }
 
-        // As a rule, the rivals have had this time already. But a busy agent dials them late, and
-        // what they did during a partition says nothing.
+        // As a rule, the alternatives have had this time already. But a busy agent dials them late,
+        // and what they did during a partition says nothing.
         let race = race.filter(|race| race.began_at.elapsed() < SYN_REPEATED_AFTER);
-        let mut race = race.unwrap_or_else(|| Race::begin(self.rivals(ip, &all)));
+        let mut race = race.unwrap_or_else(|| Race::begin(self.alternatives(ip, &all)));
         let nearer = race.winner(to_beat).await.filter(|it| round_trip(&it.tcp) <= to_beat);
         Ok(nearer.unwrap_or(chosen))
     }
 
-    /// Returns the rivals of `chosen` in a random order.
-    fn rivals(&self, chosen: SocketAddr, all: &[String]) -> Vec<(SocketAddr, String)> {
+    /// Returns the alternatives of `chosen` in a random order.
+    fn alternatives(&self, chosen: SocketAddr, all: &[String]) -> Vec<(SocketAddr, String)> {
         let mut members = BTreeMap::new();
         for address in all {
             members.extend(self.names.known(address).into_iter().map(|ip| (ip, address.clone())));
@@ -124,17 +124,17 @@ impl Connector {
         members.remove(&chosen);
         members.retain(|ip, _| !self.is_suspect(*ip));
 
-        let mut rivals = Vec::from_iter(members);
-        rivals.sort_by_cached_key(|_| random_u64());
-        rivals.truncate(RIVALS_MAX);
-        rivals
+        let mut alternatives = Vec::from_iter(members);
+        alternatives.sort_by_cached_key(|_| random_u64());
+        alternatives.truncate(ALTERNATIVES_MAX);
+        alternatives
     }
 }
 
 impl Race {
-    fn begin(rivals: Vec<(SocketAddr, String)>) -> Self {
+    fn begin(alternatives: Vec<(SocketAddr, String)>) -> Self {
         let mut dials = JoinSet::new();
-        for (position, (ip, address)) in rivals.into_iter().enumerate() {
+        for (position, (ip, address)) in alternatives.into_iter().enumerate() {
             dials.spawn(async move {
                 let tcp = timeout(SYN_REPEATED_AFTER, connect_to(ip)).await.ok()?.ok()?;
                 Some((position, Connected { address, ip, tcp }))
@@ -143,7 +143,8 @@ impl Race {
         Self { began_at: Instant::now(), dials, connected: BTreeMap::new(), closes_at: None }
     }
 
-    /// Returns any of the nearest rivals that connect so soon after the beginning. Cancel-safe.
+    /// Returns any of the nearest alternatives that connect so soon after the beginning.
+    /// Cancel-safe.
     async fn winner(&mut self, within: Duration) -> Option<Connected> {
         let end = self.began_at + within;
         loop {

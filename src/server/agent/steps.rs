@@ -24,10 +24,10 @@ use crate::sidecar::candidate::{
 };
 use crate::sidecar::http::params::{Params, path_bytes};
 use crate::sidecar::http::problem::ApiError;
+use crate::sidecar::id_in_use::{self, IdInUse};
 use crate::sidecar::protocol::{
     OWNER_HEADER, STEP_HEADER, StepNote, StepOrder, read_header, write_header,
 };
-use crate::sidecar::rival::{self, Rival};
 use crate::sidecar::workers::{NamedPid, Workers};
 
 const HAS_LEFT: &str = "the candidate has left the queue meanwhile";
@@ -113,8 +113,8 @@ impl Campaign<'_> {
 
         // No other task runs from that wait until the request has begun: the agent has one thread.
         let mut known = self.pid.step_caller();
-        if let Err(rival) = rival::admit(self.caller, &mut known, |known| self.admit(known)) {
-            return self.refuse_for(&rival, &call).await;
+        if let Err(in_use) = id_in_use::admit(self.caller, &mut known, |known| self.admit(known)) {
+            return self.refuse_for(&in_use, &call).await;
         }
         let begin = |entry: &mut Entry| self.begin(entry, &known);
         let (mut request, need) = candidates.enter(self.local, &call.path, begin)?;
@@ -136,9 +136,9 @@ impl Campaign<'_> {
             }
         }
         let record = |known: &StepCaller| self.record(names, known, reply.status(), &note);
-        if let Err(rival) = rival::admit(self.caller, &mut known, record) {
+        if let Err(in_use) = id_in_use::admit(self.caller, &mut known, record) {
             drop(request);
-            return self.refuse_for(&rival, &call).await;
+            return self.refuse_for(&in_use, &call).await;
         }
         self.pass_on(names, reply).await
     }
@@ -149,11 +149,11 @@ impl Campaign<'_> {
     }
 
     /// Serves what is left of `wait`.
-    async fn refuse_for(&self, rival: &Rival, call: &Call) -> Result<Reply, ApiError> {
+    async fn refuse_for(&self, in_use: &IdInUse, call: &Call) -> Result<Reply, ApiError> {
         let left = self.wait.less(Clock.moment().since(call.arrived));
-        match timeout(left.as_duration(), rival.until_gone(|known| self.admit(known))).await {
+        match timeout(left.as_duration(), in_use.until_gone(|known| self.admit(known))).await {
             Ok(()) => Ok(repeat_now().map(Either::Left)),
-            Err(_) => Err(rival.refusal()),
+            Err(_) => Err(in_use.refusal()),
         }
     }
 
@@ -259,14 +259,14 @@ async fn leave(
     mut call: Call,
     patience: Span,
 ) -> Result<Reply, ApiError> {
-    let found = rival::admit(caller, &mut StepCaller::default(), |known| {
+    let found = id_in_use::admit(caller, &mut StepCaller::default(), |known| {
         let give_up = |entry: &mut Entry| {
             entry.candidate.admit(known, Clock.instant())?;
             Ok((entry.names.clone(), candidates.give_up(entry, None)))
         };
         candidates.find(local, give_up).transpose()
     });
-    let Some((names, leaving)) = found.map_err(|rival| rival.refusal())? else {
+    let Some((names, leaving)) = found.map_err(|in_use| in_use.refusal())? else {
         let order = StepOrder { identity: new_identity(), ..StepOrder::default() };
         write_header(&mut call.headers, STEP_HEADER, &order);
         return Ok(candidates.uplink.forward(&call).await?.0);

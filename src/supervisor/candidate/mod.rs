@@ -108,9 +108,12 @@ impl Candidate {
     async fn contest(&self, client: &Client) -> Result<Contest, Error> {
         for requirement in &self.requirements {
             if let Requirement::AddressesFree(id, virtual_ips) = requirement {
-                let rivals =
+                let competitors =
                     client.address_holders(id, virtual_ips, &ReadOptions::default()).await?.holders;
-                return Ok(Contest::of(&id.name, rivals.iter().map(|rival| &*rival.service)));
+                return Ok(Contest::of(
+                    &id.name,
+                    competitors.iter().map(|competitor| &*competitor.service),
+                ));
             }
         }
         Ok(Contest::Unopposed)
@@ -163,11 +166,11 @@ impl Candidate {
         }
 
         let preempted = async {
-            let rival = self.queue.until(client, Interest::All, |places| {
+            let competitor = self.queue.until(client, Interest::All, |places| {
                 Some(preempting(places, lease)?.node.clone())
             });
             // The receiver lives as long as this future.
-            let _ = sender.send(Observation::Preempted(rival.await)).await;
+            let _ = sender.send(Observation::Preempted(competitor.await)).await;
         };
         let changes = self.requirements.iter().map(|it| self.follow(client, it, &sender));
         tokio::join!(preempted, first_of(changes));

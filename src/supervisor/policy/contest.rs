@@ -23,11 +23,11 @@ pub enum Contest {
 
 impl Contest {
     /// Takes the names of this service and of those whose leaders claim one of its IPs.
-    pub fn of<'a>(own: &str, rivals: impl IntoIterator<Item = &'a str>) -> Self {
-        mutant!(AddressRivalIgnored, return Self::Unopposed);
-        match rivals.into_iter().min() {
+    pub fn of<'a>(own: &str, competitors: impl IntoIterator<Item = &'a str>) -> Self {
+        mutant!(AddressContestIgnored, return Self::Unopposed);
+        match competitors.into_iter().min() {
             None => Self::Unopposed,
-            Some(rival) if own < rival => Self::Precedes,
+            Some(competitor) if own < competitor => Self::Precedes,
             Some(_) => Self::Yields,
         }
     }

@@ -22,7 +22,8 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// After a pause or a failed move, all candidates return at once. The first one waits this long
 /// for a better one, so that it does not start the work only to be preempted.
 const GATHER_FOR: Duration = Duration::from_secs(1);
-/// How often a leader that [precedes](Contest::Precedes) looks again whether its rivals have left.
+/// How often a leader that [precedes](Contest::Precedes) looks again whether its competitors have
+/// left.
 const CONTEST_SURVEYS_MAX: u32 = 5;
 /// How long a host that could not keep its virtual IPs lets its successor start.
 const SUCCESSOR_STARTS_WITHIN: Duration = Duration::from_secs(1);

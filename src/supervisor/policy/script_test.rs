@@ -181,8 +181,8 @@ impl Host {
         let requirement = self.obstacle(world);
         tenure.observe(now, Observation::Lease(self.kind, self.validity));
         tenure.observe(now, requirement.map_or(Observation::CarrierReturned, Observation::Unmet));
-        if let Some(rival) = preempting(&world.entries(), self.lease) {
-            tenure.observe(now, Observation::Preempted(rival.node.clone()));
+        if let Some(competitor) = preempting(&world.entries(), self.lease) {
+            tenure.observe(now, Observation::Preempted(competitor.node.clone()));
         }
 
         // The lease comes first, as in `runner.rs`.

@@ -42,7 +42,7 @@ impl Host {
 
 impl Cluster {
     /// Returns the other name if its holder has a virtual IP of this host, as the daemon knows it.
-    fn address_rival(&self, node: usize) -> Option<&'static str> {
+    fn address_competitor(&self, node: usize) -> Option<&'static str> {
         let service = &self.supervisors.hosts[&node].service;
         let other = if service.name == WORK { RENAMED } else { WORK };
         let view = read(&self.nodes[node].process.as_ref()?.view);
@@ -51,12 +51,12 @@ impl Cluster {
     }
 
     pub(super) fn address_obstacle(&self, node: usize) -> Option<Obstacle> {
-        let reason = format!("{} has the address", self.address_rival(node)?);
+        let reason = format!("{} has the address", self.address_competitor(node)?);
         Some(Obstacle { kind: ObstacleKind::Unfit, reason })
     }
 
     pub(super) fn contest(&self, node: usize) -> Contest {
-        Contest::of(self.supervisors.hosts[&node].service.name, self.address_rival(node))
+        Contest::of(self.supervisors.hosts[&node].service.name, self.address_competitor(node))
     }
 
     fn until_one_host_runs(&mut self, within: u64) -> usize {

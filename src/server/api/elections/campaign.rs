@@ -12,7 +12,7 @@ use crate::api::rights::permit::AccessPermit;
 use crate::host::Caller;
 use crate::node::{Clock, Consistency};
 use crate::sidecar::http::problem::ApiError;
-use crate::sidecar::rival::{self, Rival};
+use crate::sidecar::id_in_use::{self, IdInUse};
 use crate::sidecar::workers::NamedPid;
 
 pub(super) const LEFT: &str = "the candidate has left the queue meanwhile";
@@ -54,7 +54,7 @@ pub(super) enum Decision {
     Granted(Token),
     Refused(Reason),
     /// Another process has a step under the same `id`.
-    InUse(Rival),
+    InUse(IdInUse),
 }
 
 /// Why no step is granted.
@@ -98,9 +98,10 @@ impl Campaign<'_> {
                 StepAction::Outdated(end) => return Ok(Decision::Refused(Reason::Outdated(end))),
                 StepAction::Left => return Err(ApiError::step_refused(LEFT)),
                 StepAction::Object(objection) => {
-                    if let Err(rival) = rival::resolve(objection, &self.caller, &mut request.caller)
+                    if let Err(in_use) =
+                        id_in_use::resolve(objection, &self.caller, &mut request.caller)
                     {
-                        return Ok(Decision::InUse(rival));
+                        return Ok(Decision::InUse(in_use));
                     }
                 }
                 _ if left == Span::ZERO => return Err(RequestError::Timeout.into()),

@@ -19,8 +19,8 @@ use crate::sidecar::http::params::Params;
 use crate::sidecar::http::problem::{ApiError, ApiResult};
 use crate::sidecar::http::request::ApiRequest;
 use crate::sidecar::http::response::{StoreVersion, json};
+use crate::sidecar::id_in_use;
 use crate::sidecar::protocol::StepOrder;
-use crate::sidecar::rival;
 
 /// Who campaigns, and for which election.
 pub(super) struct NamedCandidate {
@@ -118,7 +118,7 @@ fn end_steps(
     arrived: Instant,
 ) -> Result<Option<Operation>, ApiError> {
     let own = context.node.owner();
-    let ended = rival::admit(caller, &mut StepCaller::default(), |known| {
+    let ended = id_in_use::admit(caller, &mut StepCaller::default(), |known| {
         context.grants.with_steps(|steps, view| {
             let candidate = view.machine.candidate(own, queue, identity);
             if let Some(candidate) = &candidate {
@@ -128,7 +128,7 @@ fn end_steps(
             Ok(candidate.and_then(|candidate| steps.leave(&candidate, arrived)))
         })
     });
-    ended.map_err(|rival| rival.refusal())
+    ended.map_err(|in_use| in_use.refusal())
 }
 
 /// Releases the entry of a candidate on this host, whose `DELETE` arrived at `left_at`. Returns

@@ -38,12 +38,12 @@ impl<'a> Local<'a> {
                 campaign.mark_host_as_standby().await;
                 campaign.refuse_later(self, reason).await
             }
-            Decision::InUse(rival) => {
+            Decision::InUse(in_use) => {
                 let is_free = async {
-                    rival.until_gone(|caller| self.admit(caller)).await;
+                    in_use.until_gone(|caller| self.admit(caller)).await;
                     Ok(())
                 };
-                campaign.refuse_unless(is_free, || rival.refusal()).await
+                campaign.refuse_unless(is_free, || in_use.refusal()).await
             }
         }
     }

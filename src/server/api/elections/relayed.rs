@@ -58,7 +58,7 @@ impl<'a> Relayed<'a> {
             }
             Decision::Refused(reason) => reason,
             // Only the agent sees its callers, so it decides this itself.
-            Decision::InUse(rival) => return Err(rival.refusal()),
+            Decision::InUse(in_use) => return Err(in_use.refusal()),
         };
 
         campaign.list_rule().await;

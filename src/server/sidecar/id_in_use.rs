@@ -14,7 +14,7 @@ use crate::host::{Caller, Found, Process};
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// The process for which a caller is refused.
-pub struct Rival {
+pub struct IdInUse {
     name: String,
     /// `None` if it has exited since the decision.
     process: Option<Process>,
@@ -26,7 +26,7 @@ pub fn admit<T>(
     caller: &Caller,
     known: &mut StepCaller,
     mut decide: impl FnMut(&StepCaller) -> Result<T, Objection>,
-) -> Result<T, Rival> {
+) -> Result<T, IdInUse> {
     loop {
         match decide(known) {
             Ok(result) => return Ok(result),
@@ -36,7 +36,11 @@ pub fn admit<T>(
 }
 
 /// Succeeds if the decision must be repeated.
-pub fn resolve(objection: Objection, caller: &Caller, known: &mut StepCaller) -> Result<(), Rival> {
+pub fn resolve(
+    objection: Objection,
+    caller: &Caller,
+    known: &mut StepCaller,
+) -> Result<(), IdInUse> {
     match objection {
         Objection::LookUp(name) => {
             let kinship = match find(&name) {
@@ -50,7 +54,7 @@ pub fn resolve(objection: Objection, caller: &Caller, known: &mut StepCaller) ->
         Objection::InUseBy(name) => {
             let process =
                 if let Found::Alive(process) = find(&name) { Some(process) } else { None };
-            Err(Rival { name, process, known: Box::new(known.clone()) })
+            Err(IdInUse { name, process, known: Box::new(known.clone()) })
         }
     }
 }
@@ -59,7 +63,7 @@ fn find(name: &str) -> Found {
     name.parse().map_or(Found::Unknown, |identity| Process::find(&identity, None))
 }
 
-impl Rival {
+impl IdInUse {
     pub fn refusal(&self) -> ApiError {
         let pid = self.process.as_ref().map(|it| format!(" ({})", it.pid())).unwrap_or_default();
         ApiError::step_refused(format!(
