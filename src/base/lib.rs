@@ -39,7 +39,7 @@ pub use ids::{
     Term, Token,
 };
 pub use locking::{lock, read_lock, write_lock};
-pub use maintenance::{Maintenance, ManageStep, Stage, UNMANAGED_DETAIL, UNMANAGED_PREFIX};
+pub use maintenance::{Maintenance, Stage, StageChange, UNMANAGED_DETAIL, UNMANAGED_PREFIX};
 pub use names::{
     ACTIVITY_RECORDS, AGENT_PREFIX, CERTIFICATE_PREFIX, DRAINED_KEY, EPHEMERAL_PREFIX,
     FORMER_PREFIX, JOB_KEY_PREFIX, JOIN_PREFIX, KeyRange, MOVE_PREFIX, NODE_NAME_RULE, NamePattern,

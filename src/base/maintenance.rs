@@ -31,7 +31,7 @@ pub enum Stage {
 
 /// A request to change the [`Stage`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ManageStep {
+pub enum StageChange {
     /// `quorumctl unmanage`.
     Unmanage,
     /// The holder accepts the request.
@@ -77,7 +77,7 @@ impl Stage {
     }
 }
 
-impl ManageStep {
+impl StageChange {
     /// Returns the word that the API takes.
     pub fn name(self) -> &'static str {
         match self {

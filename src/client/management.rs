@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use hyper::Method;
-use quorumd_base::{LeaseId, Maintenance, ManageStep, Revision};
+use quorumd_base::{LeaseId, Maintenance, Revision, StageChange};
 use serde::de::IgnoredAny;
 
 use super::call::{Call, Client};
@@ -28,10 +28,10 @@ impl Client {
         }))
     }
 
-    /// Takes the step [`ManageStep::Unmanage`].
+    /// Takes the step [`StageChange::Unmanage`].
     #[doc(hidden)]
     pub async fn unmanage(&self, id: &ServiceId, reason: Option<&str>) -> Result<(), Error> {
-        let call = call(id, ManageStep::Unmanage).query_some("reason", reason);
+        let call = call(id, StageChange::Unmanage).query_some("reason", reason);
         self.json(&call).await.map(|_: IgnoredAny| ())
     }
 
@@ -40,7 +40,7 @@ impl Client {
     pub async fn manage_step(
         &self,
         id: &ServiceId,
-        step: ManageStep,
+        step: StageChange,
         record: &Maintenance,
     ) -> Result<(), Error> {
         let call = call(id, step).query("if_revision", record.revision.get().to_string());
@@ -70,7 +70,7 @@ impl Client {
     }
 }
 
-fn call(id: &ServiceId, step: ManageStep) -> Call {
+fn call(id: &ServiceId, step: StageChange) -> Call {
     let call = Call::new(Method::POST, "/v1/management/").name(id.to_string().as_bytes());
     call.query("step", step.name())
 }

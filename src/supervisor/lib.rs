@@ -63,6 +63,6 @@ pub use machine::{Action, Cause, Event, Outcome, Supervisor};
 pub use service::health::{Health, Verdict};
 pub use single_run::{Program, RunEnd, SingleRun};
 pub use timing::{Validity, WorkKind};
-pub use unit::lifecycle::{CheckPolicy, Lifecycle, UnitCondition, UnitStep};
+pub use unit::lifecycle::{CheckPolicy, Lifecycle, UnitAction, UnitCondition};
 pub use unit::state::UnitState;
 pub use unit::stop_command::{LastRun, StopRule};

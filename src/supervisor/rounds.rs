@@ -18,7 +18,7 @@ use super::listing::Listing;
 use super::machine::{Event, Supervisor};
 use super::management::Held;
 use super::policy::{
-    Input, Notice, Observation, Preference, Restart, Rounds, Settings, Step, Tenure,
+    Duty, Input, Notice, Observation, Preference, Restart, Rounds, Settings, Tenure,
 };
 use super::runner::{Runner, Work, granted, reached};
 use super::signals::status_of;
@@ -65,7 +65,7 @@ pub(super) trait Task: Work {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
     Exit(u8),
-    /// `management/` carries out [`Step::HandsOff`], and then calls again with a new task.
+    /// `management/` carries out [`Duty::HandsOff`], and then calls again with a new task.
     HandsOff,
 }
 
@@ -152,14 +152,14 @@ impl Runner<'_> {
         let mut last_failure = None;
         loop {
             let result = match rounds.step(BootInstant::now(), input) {
-                Step::Exit(status) => return Ok(Ending::Exit(status)),
-                Step::Fail => return Err(last_failure.expect("only an error leads to this step")),
-                Step::HandsOff => {
+                Duty::Exit(status) => return Ok(Ending::Exit(status)),
+                Duty::Fail => return Err(last_failure.expect("only an error leads to this step")),
+                Duty::HandsOff => {
                     round.abandon_work();
                     round.runner.suspended = Some(rounds);
                     return Ok(Ending::HandsOff);
                 }
-                Step::Supervise(tenure) => {
+                Duty::Supervise(tenure) => {
                     let held = round.hold.as_ref().map(|hold| Held::of(hold, &rounds));
                     management.held.send_replace(held);
 
@@ -171,7 +171,7 @@ impl Runner<'_> {
                 step => management.unless_unmanaged(Box::pin(round.carry_out(step))).await,
             };
 
-            // The failure is kept here for `Step::Fail`, because the policy learns only its kind.
+            // The failure is kept here for `Duty::Fail`, because the policy learns only its kind.
             input = match result {
                 Ok(input) => input,
                 Err(Interruption::Signalled(status)) => Input::Signalled(status),
@@ -244,37 +244,37 @@ impl<T: Task> Round<'_, '_, T> {
         }
     }
 
-    async fn carry_out(&mut self, step: Step) -> Result<Input, Interruption> {
+    async fn carry_out(&mut self, step: Duty) -> Result<Input, Interruption> {
         let client = self.runner.client;
         let candidate = self.candidate;
         match step {
-            Step::Qualify => return self.qualify().await,
-            Step::AwaitChange(within) => self.await_change(within).await?,
-            Step::Probe => return self.probe().await,
-            Step::Grant(preference, waited) => return self.grant(preference, waited).await,
-            Step::Enter => {
+            Duty::Qualify => return self.qualify().await,
+            Duty::AwaitChange(within) => self.await_change(within).await?,
+            Duty::Probe => return self.probe().await,
+            Duty::Grant(preference, waited) => return self.grant(preference, waited).await,
+            Duty::Enter => {
                 self.prepare().await?;
                 let acquiring = self.acquiring.as_mut().expect("a lease was granted");
                 self.runner.idle_until(acquiring.enter(), self.task).await??;
             }
-            Step::AwaitTurn => return self.await_turn().await,
-            Step::Survey => {
+            Duty::AwaitTurn => return self.await_turn().await,
+            Duty::Survey => {
                 let survey = candidate.survey(client, self.held_lease());
                 return Ok(self.attempt(survey).await?.map_or(Input::Declined, Input::Surveyed));
             }
-            Step::Start => return self.start(),
-            Step::Release(cause) => self.release(cause).await,
-            Step::List(state, detail) => self.runner.listing.set(state, &detail),
-            Step::ListFailure(detail) => {
+            Duty::Start => return self.start(),
+            Duty::Release(cause) => self.release(cause).await,
+            Duty::List(state, detail) => self.runner.listing.set(state, &detail),
+            Duty::ListFailure(detail) => {
                 self.runner.reporter.warn_journal(&format!("failed on this host: {detail}"));
                 self.runner.listing.note_failure(&detail);
             }
-            Step::Say(notice) => self.task.report(notice),
-            Step::Sleep(pause) => {
+            Duty::Say(notice) => self.task.report(notice),
+            Duty::Sleep(pause) => {
                 let end = BootInstant::now() + pause;
                 self.runner.idle_until(end.reached(), self.task).await?;
             }
-            Step::Supervise(_) | Step::HandsOff | Step::Exit(_) | Step::Fail => {
+            Duty::Supervise(_) | Duty::HandsOff | Duty::Exit(_) | Duty::Fail => {
                 unreachable!("see the caller")
             }
         }
@@ -417,7 +417,7 @@ impl<T: Task> Round<'_, '_, T> {
         Ok(Input::Started)
     }
 
-    /// Supervises the running work until it has ended. The lock is kept for `Step::Release`.
+    /// Supervises the running work until it has ended. The lock is kept for `Duty::Release`.
     async fn supervise(&mut self, mut tenure: Box<Tenure>) -> io::Result<Input> {
         let hold = self.hold.as_mut().expect("the lock was acquired");
         let mut supervisor = self.supervisor.take().expect("the work was started");

@@ -1,7 +1,7 @@
 //! Stops daemons by the real [`PlannedRestart`], and checks that a planned restart loses no lease.
 
 use quorumd_base::{Instant, LeaseId, Priority, Span};
-use quorumd_engine::replica::{Event, PlannedRestart, RestartStep, Submitter, Ticket};
+use quorumd_engine::replica::{Event, PlannedRestart, RestartAction, Submitter, Ticket};
 use quorumd_engine::state::{Bind, NewLease, Operation};
 
 use crate::cluster::{Cluster, SimEvent};
@@ -83,11 +83,11 @@ impl Cluster {
                 let step =
                     restart.step(&read(&process.view), &process.polls, || is_isolated, moment);
                 match step {
-                    RestartStep::Announce(operation) => {
+                    RestartAction::Announce(operation) => {
                         self.submit_unobserved(node, *operation, now + PATIENCE)
                     }
-                    RestartStep::Wait => {}
-                    RestartStep::Stop(reason) => {
+                    RestartAction::Wait => {}
+                    RestartAction::Stop(reason) => {
                         let until = now + self.options.raft.election_timeout.times(4);
                         process.stopping = Some(Stopping::HandingOver { until });
                         self.log(|| format!("n{} hands over: {reason:?}", self.nodes[node].id));

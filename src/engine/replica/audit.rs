@@ -2,8 +2,8 @@
 //! or has changed the whole cluster. `server/node/threads/audit.rs` writes them to the journal.
 
 use quorumd_base::{
-    DRAINED_KEY, Index, LeaseId, MOVE_PREFIX, ManageStep, NodeId, PAUSE_PREFIX, REBOOT_KEY,
-    RESET_KEY, Revision, WallMillis,
+    DRAINED_KEY, Index, LeaseId, MOVE_PREFIX, NodeId, PAUSE_PREFIX, REBOOT_KEY, RESET_KEY,
+    Revision, StageChange, WallMillis,
 };
 
 use super::requests::reservations;
@@ -39,7 +39,7 @@ pub enum Intervention {
     /// What an `Operation::Audit` says.
     Described(String),
     /// Took a step in the maintenance of the service with this election.
-    Managed(bytes::Bytes, ManageStep),
+    Managed(bytes::Bytes, StageChange),
     /// Restored a backup with this many keys.
     Restored(u64),
     /// Ended these leases or queue entries of others.

@@ -93,7 +93,7 @@ pub use leases::ends::processes::{Kinship, Objection, StepCaller};
 pub use leases::ends::proofs::{GivenUp, Inheritance, Survey, with_tombstone};
 pub use leases::guards::{Creates, Guarded, Guards, RequestEnd};
 pub use leases::promises::{Promise, PromiseState, Promises};
-pub use leases::restart::{PlannedRestart, Polls, RestartNotice, RestartStep, StopReason};
+pub use leases::restart::{PlannedRestart, Polls, RestartAction, RestartNotice, StopReason};
 pub use leases::step_terms::Step;
 pub use leases::steps::{Departure, Handover, StepAction, StepRequest, Steps, Worker};
 pub use leases::timed::Moment;

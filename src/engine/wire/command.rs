@@ -4,7 +4,7 @@
 //! skipped the command, its state would diverge.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorumd_base::{Epoch, ManageStep, RequestId, Span, WallMillis, is_reserved, limits};
+use quorumd_base::{Epoch, RequestId, Span, StageChange, WallMillis, is_reserved, limits};
 
 use super::WireError;
 use super::codec::{Reader, Value, Writer, codes, message, one_of};
@@ -298,7 +298,7 @@ one_of! {
 
 codes! {
     Bind { 1 Connection, 2 Node, 3 None, 4 Process, 5 Restart }
-    ManageStep { 1 Unmanage, 2 Block, 3 Confirm, 4 Manage, 5 Resume, 6 Force }
+    StageChange { 1 Unmanage, 2 Block, 3 Confirm, 4 Manage, 5 Resume, 6 Force }
     Mode { 0 Exclusive, 1 Shared }
     OwnerEnd { 1 Exited, 2 OnTime, 3 Unused }
     QueueKind { 1 Election, 2 Lock, 3 Barrier }

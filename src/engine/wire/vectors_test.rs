@@ -296,7 +296,7 @@ fn format_4(line: &mut impl FnMut(&str, &[u8])) {
 
     let operation = Operation::Manage(crate::state::ManageRequest {
         name: "e".into(),
-        step: quorumd_base::ManageStep::Block,
+        step: quorumd_base::StageChange::Block,
         if_revision: Some(quorumd_base::Revision(7)),
         by: 5,
         note: "n".to_owned(),

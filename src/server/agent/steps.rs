@@ -33,7 +33,7 @@ use crate::sidecar::workers::{NamedPid, Workers};
 const HAS_LEFT: &str = "the candidate has left the queue meanwhile";
 
 /// A caller's request for a step.
-struct Campaign<'a> {
+struct StepCall<'a> {
     grants: &'a Grants,
     caller: &'a Caller,
     /// The election, as it is in a path.
@@ -99,10 +99,10 @@ pub(super) async fn respond(
     let pid = workers.named_by(caller, &params)?;
     call.name_process(pid.or_caller(caller));
     let wait = params.duration("wait")?.unwrap_or_default();
-    Campaign { grants, caller, name, local, pid, step, patience, wait }.serve(call).await
+    StepCall { grants, caller, name, local, pid, step, patience, wait }.serve(call).await
 }
 
-impl Campaign<'_> {
+impl StepCall<'_> {
     async fn serve(&self, mut call: Call) -> Result<Reply, ApiError> {
         let candidates = &self.grants.candidates;
         let patience = || self.patience.less(Clock.moment().since(call.arrived)).as_duration();

@@ -1,6 +1,6 @@
 //! Suspends the supervision of a service between `quorumctl unmanage` and `quorumctl manage`.
 //!
-//! `policy/maintenance.rs` decides each action, and meanwhile the rounds are in `Step::HandsOff`.
+//! `policy/maintenance.rs` decides each action, and meanwhile the rounds are in `Duty::HandsOff`.
 //!
 //! At every moment, either the store pins the lease or this host enforces the lease deadline. So
 //! the holder pins before it disarms, and arms before it unpins.
@@ -16,7 +16,7 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
-use quorumd_base::{LeaseId, Maintenance, ManageStep};
+use quorumd_base::{LeaseId, Maintenance, StageChange};
 use quorumd_client::messages::Situation;
 use quorumd_client::{CandidateState, Client, HexId, Hold, ServiceId, Target};
 use tokio::sync::watch;
@@ -332,16 +332,16 @@ impl<'a> Management<'a> {
         self.mark_managed(self.marker.lease).await
     }
 
-    async fn submit(&self, step: ManageStep, record: Option<Maintenance>) -> Result<(), Failure> {
+    async fn submit(&self, step: StageChange, record: Option<Maintenance>) -> Result<(), Failure> {
         let record = record.expect("each step responds to a record");
-        if step == ManageStep::Confirm {
+        if step == StageChange::Confirm {
             until_disarmed().await;
         }
         self.client.manage_step(self.id, step, &record).await?;
 
         // Nothing runs under the lease, so the next host need not wait for its expiry. But a
         // supervisor that has crashed without a guard leaves its addresses until then.
-        if let (ManageStep::Resume, Mode::Waiting) = (step, self.link.mode())
+        if let (StageChange::Resume, Mode::Waiting) = (step, self.link.mode())
             && let Some(lease) = self.marker.lease
             && self.parts.are_addresses_absent()
         {

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
-use quorumd_base::{Boot, LeaseId, ManageStep, NodeId, RequestId, Sequence, Span, Term};
+use quorumd_base::{Boot, LeaseId, NodeId, RequestId, Sequence, Span, StageChange, Term};
 use quorumd_engine::state::{
     self, Acquire, Bind, Holder, ManageRequest, NewLease, Operation, Outcome, QueueKind, QueueName,
     StateMachine, WaitPolicy,
@@ -74,7 +74,7 @@ impl Scene {
         }));
     }
 
-    fn submit(&mut self, step: ManageStep) {
+    fn submit(&mut self, step: StageChange) {
         let name = NAME.into();
         let request = ManageRequest { name, step, if_revision: None, by: 0, note: String::new() };
         let outcome = self.apply(Operation::Manage(request));
@@ -124,7 +124,7 @@ impl goldenscript::Runner for Scene {
                 self.mode = Mode::Running(self.holder().ok_or("no holder")?.id);
             }
             (Command::Rival, _) => self.enter("the rival"),
-            (Command::Operator(step), _) => self.submit(ManageStep::named(step).ok_or("no step")?),
+            (Command::Operator(step), _) => self.submit(StageChange::named(step).ok_or("no step")?),
             (Command::Run, _) => actions.extend(std::iter::from_fn(|| self.act())),
             (Command::Step, _) => actions.extend(self.act()),
             (Command::Crash | Command::Reboot, Mode::Running(_)) => self.mode = Mode::Waiting,

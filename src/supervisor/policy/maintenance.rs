@@ -3,7 +3,7 @@
 //! Each action follows from the record in the store and the marker on the host. Both survive a
 //! crash, so a new supervisor continues wherever the last one has ended.
 
-use quorumd_base::{LeaseId, Maintenance, ManageStep, Stage, mutant};
+use quorumd_base::{LeaseId, Maintenance, Stage, StageChange, mutant};
 
 /// What this host does with the service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum Action {
     Wait,
     /// Write to the marker that this host is responsible for this lease, or for none.
     Own(Option<LeaseId>),
-    Submit(ManageStep),
+    Submit(StageChange),
     /// End the supervision without stopping anything, and turn the fence and address expiry off.
     Leave,
     /// Turn them on, and supervise the work under its old lease.
@@ -45,7 +45,7 @@ pub fn next(mode: Mode, owned: Option<LeaseId>, record: Option<&Maintenance>) ->
     if let Mode::LeftRunning | Mode::HandsOff = mode {
         return match stage {
             _ if is_outdated => Action::Clear,
-            Some(Stage::Blocked) if is_own => Action::Submit(ManageStep::Confirm),
+            Some(Stage::Blocked) if is_own => Action::Submit(StageChange::Confirm),
             Some(Stage::Blocked | Stage::Confirmed) => Action::Wait,
             Some(Stage::Resuming) if mode == Mode::LeftRunning => Action::Adopt,
             Some(Stage::Requested | Stage::Resuming) | None => Action::Clear,
@@ -60,10 +60,10 @@ pub fn next(mode: Mode, owned: Option<LeaseId>, record: Option<&Maintenance>) ->
         (_, Mode::Running(_)) if !is_own => Action::Own(lease),
         (Some(Stage::Requested), Mode::Running(_)) => {
             mutant!(PinSkipped, return Action::Leave);
-            Action::Submit(ManageStep::Block)
+            Action::Submit(StageChange::Block)
         }
         (Some(Stage::Blocked | Stage::Confirmed), _) => Action::Leave,
-        (Some(Stage::Resuming), _) if is_own => Action::Submit(ManageStep::Resume),
+        (Some(Stage::Resuming), _) if is_own => Action::Submit(StageChange::Resume),
         (Some(Stage::Requested | Stage::Resuming) | None, _) => Action::Wait,
     }
 }

@@ -31,5 +31,5 @@ pub use contest::Contest;
 pub use placement::Placement;
 pub use preference::{Preference, QueueEntries, better_behind, preempting, with_followed};
 pub use restart::Restart;
-pub use rounds::{Input, Notice, Rounds, Settings, Step, Survey};
+pub use rounds::{Duty, Input, Notice, Rounds, Settings, Survey};
 pub use tenure::{Observation, Obstacle, ObstacleKind, Tenure};

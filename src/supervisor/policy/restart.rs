@@ -6,7 +6,7 @@ use quorumd_client::StopCause;
 use quorumd_support::os::Backoff;
 use rustix::process::Signal;
 
-use super::rounds::{Notice, RETRY_PAUSE, Step};
+use super::rounds::{Duty, Notice, RETRY_PAUSE};
 use crate::exit::{HOLD_LOST, SUCCESS};
 use crate::machine::Outcome;
 use crate::signals::{asks_to_end, status_of};
@@ -72,7 +72,7 @@ impl Restarts {
     }
 
     /// Returns the steps after work that has run and has released its lock.
-    pub(super) fn after_work(&mut self, outcome: Outcome, ran_for: Duration) -> Vec<Step> {
+    pub(super) fn after_work(&mut self, outcome: Outcome, ran_for: Duration) -> Vec<Duty> {
         let recovered_after = match self.restart {
             Restart::WithBackoff { grace } => grace + SERVICE_RECOVERED_AFTER,
             _ => COMMAND_PAUSE_MAX,
@@ -83,17 +83,17 @@ impl Restarts {
 
         match self.restart {
             Restart::Never | Restart::OnFailure => self.after_command(outcome),
-            _ if outcome.signal.is_some() => vec![Step::Say(Notice::Stopped), Step::Exit(SUCCESS)],
+            _ if outcome.signal.is_some() => vec![Duty::Say(Notice::Stopped), Duty::Exit(SUCCESS)],
             Restart::AtOnce if outcome.status == SUCCESS => Vec::new(),
             Restart::WithBackoff { .. } if outcome.has_yielded => Vec::new(),
             Restart::AtOnce | Restart::WithBackoff { .. } => {
                 let pause = self.pauses.pause();
-                vec![Step::Say(Notice::Yielding(pause)), Step::Sleep(pause)]
+                vec![Duty::Say(Notice::Yielding(pause)), Duty::Sleep(pause)]
             }
         }
     }
 
-    fn after_command(&mut self, outcome: Outcome) -> Vec<Step> {
+    fn after_command(&mut self, outcome: Outcome) -> Vec<Duty> {
         let was_asked = has_ended_by_signal(outcome);
         if outcome.has_yielded && !was_asked {
             return Vec::new();
@@ -102,12 +102,12 @@ impl Restarts {
         let mut steps = Vec::new();
         let mut status = outcome.status;
         if outcome.is_lost {
-            steps.push(Step::Say(Notice::Lost));
+            steps.push(Duty::Say(Notice::Lost));
             status = HOLD_LOST;
         }
 
         if self.restart == Restart::Never || was_asked || status == SUCCESS {
-            steps.push(Step::Exit(status));
+            steps.push(Duty::Exit(status));
         } else {
             steps.extend(self.restart_command(format!("status {status}")));
         }
@@ -116,19 +116,19 @@ impl Restarts {
 
     /// Returns the steps after a round in which the cluster was unavailable. Nothing is held, so a
     /// retry is safe whether or not the last request succeeded.
-    pub(super) fn after_outage(&mut self, message: String) -> Vec<Step> {
+    pub(super) fn after_outage(&mut self, message: String) -> Vec<Duty> {
         let pause = match self.restart {
-            Restart::Never => return vec![Step::Fail],
+            Restart::Never => return vec![Duty::Fail],
             Restart::OnFailure => return self.restart_command(message),
             Restart::AtOnce => RETRY_PAUSE,
             Restart::WithBackoff { .. } => UNITS_RETRY_PAUSE,
         };
-        vec![Step::Say(Notice::Waiting(message)), Step::Sleep(pause)]
+        vec![Duty::Say(Notice::Waiting(message)), Duty::Sleep(pause)]
     }
 
-    fn restart_command(&mut self, reason: String) -> Vec<Step> {
+    fn restart_command(&mut self, reason: String) -> Vec<Duty> {
         let pause = self.pauses.pause();
-        vec![Step::Say(Notice::Restarting(pause, reason)), Step::Sleep(pause)]
+        vec![Duty::Say(Notice::Restarting(pause, reason)), Duty::Sleep(pause)]
     }
 }
 

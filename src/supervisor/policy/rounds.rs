@@ -1,6 +1,6 @@
 //! Decides each step of a round: qualify, queue, start the work, release the lock, and pause.
 //!
-//! The caller carries out one [`Step`] at a time, and passes its result to [`Rounds::step`].
+//! The caller carries out one [`Duty`] at a time, and passes its result to [`Rounds::step`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -45,10 +45,10 @@ pub struct Settings {
     pub has_addresses: bool,
 }
 
-/// What a supervisor does next. The result is [`Input::Done`] unless another one is named. A step
+/// What a supervisor does next. The result is [`Input::Done`] unless another one is named. A duty
 /// that waits for the lock may also end with an error or a signal.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum Duty {
     /// Check all requirements. Results in `Qualified` or `Unmet`.
     Qualify,
     /// Wait until the unmet requirement changes, and fail after this time.
@@ -102,7 +102,7 @@ pub enum Notice {
     Yielding(Duration),
 }
 
-/// The result of a [`Step`].
+/// The result of a [`Duty`].
 #[derive(Clone, Debug)]
 pub enum Input {
     /// The step is complete. This is also the first input, unless work runs already.
@@ -178,7 +178,7 @@ pub struct Rounds {
     settings: Settings,
     restarts: Restarts,
     /// The steps that follow each other while their result is `Done`. `Qualify` follows the last.
-    plan: VecDeque<Step>,
+    plan: VecDeque<Duty>,
     wait: Wait,
     started_at: BootInstant,
     /// True after the lease was too short for the work. The host then stays out of the queue until
@@ -210,7 +210,7 @@ impl Rounds {
     }
 
     /// Takes the result of the last step, and returns the next step.
-    pub fn step(&mut self, now: BootInstant, input: Input) -> Step {
+    pub fn step(&mut self, now: BootInstant, input: Input) -> Duty {
         if let Some(plan) = self.plan_after(now, input) {
             self.plan = plan.into();
         }
@@ -223,11 +223,11 @@ impl Rounds {
         if std::mem::take(&mut self.wait.is_suspended) {
             self.wait.gather_until = now + GATHER_FOR;
         }
-        Step::Qualify
+        Duty::Qualify
     }
 
     /// Returns the new plan, or `None` to continue with the current one.
-    fn plan_after(&mut self, now: BootInstant, input: Input) -> Option<Vec<Step>> {
+    fn plan_after(&mut self, now: BootInstant, input: Input) -> Option<Vec<Duty>> {
         Some(match input {
             Input::Done => return None,
             Input::Qualified => self.qualified(now),
@@ -236,34 +236,34 @@ impl Rounds {
                 self.wait.is_suspended = kind == ObstacleKind::Suspended;
                 self.is_slow = false;
                 vec![
-                    Step::List(kind.state(), reason.clone()),
-                    Step::Say(Notice::Waiting(reason)),
-                    Step::AwaitChange(self.wait_left(now)),
+                    Duty::List(kind.state(), reason.clone()),
+                    Duty::Say(Notice::Waiting(reason)),
+                    Duty::AwaitChange(self.wait_left(now)),
                 ]
             }
             Input::Probed(kind, validity) => self.probed(now, kind, validity),
             Input::Granted => {
                 self.wait.has_begun = true;
                 self.wait.is_queued = true;
-                vec![Step::Enter, Step::AwaitTurn]
+                vec![Duty::Enter, Duty::AwaitTurn]
             }
-            Input::Waiting => vec![list(CandidateState::Standby), Step::AwaitTurn],
-            Input::Acquired if self.settings.preference.is_none() => vec![Step::Start],
+            Input::Waiting => vec![list(CandidateState::Standby), Duty::AwaitTurn],
+            Input::Acquired if self.settings.preference.is_none() => vec![Duty::Start],
             // The sleep is zero in a failover. It applies only after a suspension (`GATHER_FOR`).
             Input::Acquired => {
                 self.wait.contest_surveys = 0;
-                vec![Step::Sleep(self.wait.gather_until.since(now)), Step::Survey]
+                vec![Duty::Sleep(self.wait.gather_until.since(now)), Duty::Survey]
             }
             Input::Declined => vec![leave()],
             Input::Surveyed(survey) => self.surveyed(survey),
             Input::Started => {
                 self.started_at = now;
-                vec![Step::Supervise(Box::new(Tenure::new(now, &self.settings, self.wait.survey)))]
+                vec![Duty::Supervise(Box::new(Tenure::new(now, &self.settings, self.wait.survey)))]
             }
             // The settings stay, so that a host whose work has failed does not preempt again.
             Input::Unmanaged => {
                 *self = Self::new(self.settings);
-                vec![Step::HandsOff]
+                vec![Duty::HandsOff]
             }
             Input::Adopted { was_moved_here } => {
                 self.wait.survey.was_moved_here = was_moved_here;
@@ -275,37 +275,37 @@ impl Rounds {
             }
             Input::Ended(outcome, own_end, tenure) => self.ended(now, outcome, own_end, &tenure),
             Input::Unavailable(message) => self.unavailable(now, message),
-            Input::Failed => vec![leave(), Step::Fail],
-            Input::Signalled(status) => vec![leave(), Step::Exit(status)],
+            Input::Failed => vec![leave(), Duty::Fail],
+            Input::Signalled(status) => vec![leave(), Duty::Exit(status)],
         })
     }
 
-    fn qualified(&self, now: BootInstant) -> Vec<Step> {
+    fn qualified(&self, now: BootInstant) -> Vec<Duty> {
         if self.must_probe && self.settings.preference.is_some() {
-            return vec![Step::Probe];
+            return vec![Duty::Probe];
         }
         let waited = if self.wait.has_begun { self.waited(now) } else { Duration::ZERO };
-        vec![Step::Grant(self.settings.preference, waited)]
+        vec![Duty::Grant(self.settings.preference, waited)]
     }
 
-    fn surveyed(&mut self, survey: Survey) -> Vec<Step> {
+    fn surveyed(&mut self, survey: Survey) -> Vec<Duty> {
         if survey.has_obstacle || survey.is_outranked {
             return vec![leave()];
         }
         match survey.contest {
             Contest::Unopposed => {
                 self.wait.survey = survey;
-                vec![list(CandidateState::Starting), Step::Start]
+                vec![list(CandidateState::Starting), Duty::Start]
             }
             Contest::Precedes if self.wait.contest_surveys < CONTEST_SURVEYS_MAX => {
                 self.wait.contest_surveys += 1;
-                vec![Step::Sleep(RETRY_PAUSE), Step::Survey]
+                vec![Duty::Sleep(RETRY_PAUSE), Duty::Survey]
             }
             Contest::Precedes | Contest::Yields => vec![leave()],
         }
     }
 
-    fn probed(&mut self, now: BootInstant, kind: WorkKind, validity: Validity) -> Vec<Step> {
+    fn probed(&mut self, now: BootInstant, kind: WorkKind, validity: Validity) -> Vec<Duty> {
         self.wait.has_begun = true;
 
         // The work must be able to run until the next renewal, a tenth of the TTL later.
@@ -320,23 +320,23 @@ impl Rounds {
 
         let mut steps = Vec::new();
         if !std::mem::replace(&mut self.is_slow, true) {
-            steps.push(Step::List(CandidateState::Unfit, TOO_SLOW.into()));
-            steps.push(Step::Say(Notice::Waiting(TOO_SLOW.into())));
+            steps.push(Duty::List(CandidateState::Unfit, TOO_SLOW.into()));
+            steps.push(Duty::Say(Notice::Waiting(TOO_SLOW.into())));
         }
-        steps.extend([Step::Sleep(RETRY_PAUSE), Step::Probe]);
+        steps.extend([Duty::Sleep(RETRY_PAUSE), Duty::Probe]);
         steps
     }
 
-    fn unavailable(&mut self, now: BootInstant, message: String) -> Vec<Step> {
+    fn unavailable(&mut self, now: BootInstant, message: String) -> Vec<Duty> {
         // The daemon may still be starting. Without a limit, a wrong socket would hang a script.
         let is_limited = self.settings.restart == Restart::Never && self.settings.wait.is_some();
         if is_limited && !self.wait.has_begun && !self.wait_left(now).is_zero() {
             self.wait.has_begun = true;
-            return vec![leave(), Step::Say(Notice::Waiting(message)), Step::Sleep(RETRY_PAUSE)];
+            return vec![leave(), Duty::Say(Notice::Waiting(message)), Duty::Sleep(RETRY_PAUSE)];
         }
         // In the queue, the client has already retried whatever can be retried.
         if self.wait.has_begun && !self.wait.is_queued && !self.wait_left(now).is_zero() {
-            return vec![leave(), Step::Sleep(RETRY_PAUSE)];
+            return vec![leave(), Duty::Sleep(RETRY_PAUSE)];
         }
         self.wait = Wait::default();
         [vec![leave()], self.restarts.after_outage(message)].concat()
@@ -348,7 +348,7 @@ impl Rounds {
         mut outcome: Outcome,
         own_end: Option<StopCause>,
         tenure: &Tenure,
-    ) -> Vec<Step> {
+    ) -> Vec<Duty> {
         // The wait for the carrier ends together with the lease, and either may be noticed first.
         // A command may also fail for lack of the carrier.
         let mut yielded = tenure.cause();
@@ -360,7 +360,7 @@ impl Rounds {
         let own_end = own_end.or(self.settings.restart.command_failure(outcome));
         let cause = own_end.or(yielded).or(interruption(outcome));
         let mut steps = list_end(outcome, cause.as_ref());
-        steps.push(Step::Release(cause));
+        steps.push(Duty::Release(cause));
         steps.extend(self.restarts.after_work(outcome, now.since(self.started_at)));
 
         // One loss of the virtual IPs may be the Raft leader's fault.
@@ -368,7 +368,7 @@ impl Rounds {
         if tenure.has_lost_addresses {
             let previous = self.lost_addresses_at.replace(now);
             is_unreliable |= previous.is_some_and(|at| now.since(at) < RELAPSE_WITHIN);
-            steps.push(Step::Sleep(SUCCESSOR_STARTS_WITHIN));
+            steps.push(Duty::Sleep(SUCCESSOR_STARTS_WITHIN));
         }
 
         // Work that fails on this host must not interrupt a healthy one again and again.
@@ -394,14 +394,14 @@ impl Rounds {
     }
 }
 
-fn list(state: CandidateState) -> Step {
-    Step::List(state, String::new())
+fn list(state: CandidateState) -> Duty {
+    Duty::List(state, String::new())
 }
 
 /// An interrupted wait gives its lease back, because its queue entry may have acquired the lock,
 /// and would keep others waiting for its whole time to live.
-fn leave() -> Step {
-    Step::Release(Some(StopCause { text: ServiceView::NOT_STARTED.into(), has_failed: false }))
+fn leave() -> Duty {
+    Duty::Release(Some(StopCause { text: ServiceView::NOT_STARTED.into(), has_failed: false }))
 }
 
 /// Describes the lost lease or the signal that has stopped the work, if there is one.
@@ -417,11 +417,11 @@ fn interruption(outcome: Outcome) -> Option<StopCause> {
 }
 
 /// Returns the steps that list a host whose work has ended.
-fn list_end(outcome: Outcome, cause: Option<&StopCause>) -> Vec<Step> {
-    let unfit = |text: &str| Step::List(CandidateState::Unfit, text.to_owned());
+fn list_end(outcome: Outcome, cause: Option<&StopCause>) -> Vec<Duty> {
+    let unfit = |text: &str| Duty::List(CandidateState::Unfit, text.to_owned());
     match cause {
         Some(StopCause { text, has_failed: true }) => {
-            vec![Step::ListFailure(text.clone()), unfit(text)]
+            vec![Duty::ListFailure(text.clone()), unfit(text)]
         }
         _ if outcome.is_lost || outcome.has_yielded => vec![list(CandidateState::Standby)],
         // The supervisor pauses or exits.

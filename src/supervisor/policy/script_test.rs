@@ -62,7 +62,7 @@ struct Host {
     faults: Faults,
     rounds: Rounds,
     /// The current step and its beginning. `None` after the exit.
-    step: Option<(Step, BootInstant)>,
+    step: Option<(Duty, BootInstant)>,
     preference: Preference,
     lease: HexId,
     validity: Validity,
@@ -87,8 +87,8 @@ impl Host {
 
         while let Some((mut step, since)) = self.step.take() {
             match step {
-                Step::Exit(status) => return world.print(&self.name, &format!("exits: {status}")),
-                Step::Fail => return world.print(&self.name, "exits with the error"),
+                Duty::Exit(status) => return world.print(&self.name, &format!("exits: {status}")),
+                Duty::Fail => return world.print(&self.name, "exits with the error"),
                 _ => {}
             }
             let Some(input) = self.carry_out(world, &mut step, now.since(since)) else {
@@ -99,31 +99,31 @@ impl Host {
         }
     }
 
-    fn carry_out(&mut self, world: &mut World, step: &mut Step, took: Duration) -> Option<Input> {
+    fn carry_out(&mut self, world: &mut World, step: &mut Duty, took: Duration) -> Option<Input> {
         let obstacle = self.obstacle(world);
         match step {
-            Step::Supervise(tenure) => return self.supervise(world, tenure),
-            Step::Release(cause) => self.release(world, cause.take()),
-            Step::List(state, detail) => self.list(world, &format!("{state}: {detail}")),
-            Step::Say(Notice::Waiting(_)) | Step::ListFailure(_) => {}
-            Step::Say(notice) => world.print(&self.name, &format!("says {notice:?}")),
+            Duty::Supervise(tenure) => return self.supervise(world, tenure),
+            Duty::Release(cause) => self.release(world, cause.take()),
+            Duty::List(state, detail) => self.list(world, &format!("{state}: {detail}")),
+            Duty::Say(Notice::Waiting(_)) | Duty::ListFailure(_) => {}
+            Duty::Say(notice) => world.print(&self.name, &format!("says {notice:?}")),
             _ if std::mem::take(&mut self.faults.is_signalled) => return Some(Input::Signalled(0)),
-            Step::Sleep(pause) => return (took >= *pause).then_some(Input::Done),
+            Duty::Sleep(pause) => return (took >= *pause).then_some(Input::Done),
             _ if self.faults.is_partitioned => {
                 let has_timed_out = took >= Duration::from_secs(5);
                 return has_timed_out.then(|| Input::Unavailable("no leader".to_owned()));
             }
-            Step::Qualify => return Some(obstacle.map_or(Input::Qualified, Input::Unmet)),
-            Step::AwaitChange(within) if took >= *within => return Some(Input::Failed),
-            Step::AwaitChange(_) => return obstacle.is_none().then_some(Input::Done),
-            Step::Probe => return Some(Input::Probed(self.kind, self.validity)),
-            Step::Grant(preference, _) => {
+            Duty::Qualify => return Some(obstacle.map_or(Input::Qualified, Input::Unmet)),
+            Duty::AwaitChange(within) if took >= *within => return Some(Input::Failed),
+            Duty::AwaitChange(_) => return obstacle.is_none().then_some(Input::Done),
+            Duty::Probe => return Some(Input::Probed(self.kind, self.validity)),
+            Duty::Grant(preference, _) => {
                 self.preference = preference.unwrap_or_default();
                 return Some(Input::Granted);
             }
-            Step::Enter => self.enter(world),
-            Step::AwaitTurn => return self.turn(world),
-            Step::Survey => {
+            Duty::Enter => self.enter(world),
+            Duty::AwaitTurn => return self.turn(world),
+            Duty::Survey => {
                 return Some(Input::Surveyed(Survey {
                     has_obstacle: obstacle.is_some(),
                     is_outranked: better_behind(&world.entries(), self.lease).is_some(),
@@ -131,14 +131,14 @@ impl Host {
                     contest: Contest::Unopposed,
                 }));
             }
-            Step::Start => {
+            Duty::Start => {
                 self.supervisor = Supervisor::new(self.kind);
                 self.supervisor.handle(world.now(), Event::Granted(self.validity));
                 let has_started = self.supervisor.poll(world.now()) == [Action::Start];
                 return Some(if has_started { Input::Started } else { Input::TooLate });
             }
-            Step::HandsOff => unreachable!("no script unmanages its service"),
-            Step::Exit(_) | Step::Fail => unreachable!("see the caller"),
+            Duty::HandsOff => unreachable!("no script unmanages its service"),
+            Duty::Exit(_) | Duty::Fail => unreachable!("see the caller"),
         }
         Some(Input::Done)
     }

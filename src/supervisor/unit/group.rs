@@ -17,7 +17,7 @@ use super::lifecycle::{SILENCE, essential};
 use super::notes::RuntimeDir;
 use super::state::UnitState;
 use super::stop_command::StopRule;
-use super::stop_order::{BusyMounts, Leftovers, StopOrder, StopStep, next_to_stop};
+use super::stop_order::{BusyMounts, Leftovers, StopAction, StopOrder, next_to_stop};
 use super::strays::Strays;
 use super::systemctl::{self, Order};
 use super::unfinished::Unfinished;
@@ -349,9 +349,9 @@ impl UnitGroup {
             };
 
             match order.step(BootInstant::now(), &units, leftovers) {
-                StopStep::Done => return,
-                StopStep::Wait => {}
-                StopStep::Stop(next) => {
+                StopAction::Done => return,
+                StopAction::Wait => {}
+                StopAction::Stop(next) => {
                     let ready = match self.stop_rule() {
                         StopRule::Never => next.clone(),
                         StopRule::WithoutProcess | StopRule::Always => {

@@ -45,7 +45,7 @@ pub struct CheckPolicy {
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum UnitStep {
+pub enum UnitAction {
     /// Start this unit in the background, and then call [`Lifecycle::started`].
     Start(String),
     /// Run the check in the background, and then call [`Lifecycle::checked`].
@@ -160,37 +160,37 @@ impl Lifecycle {
     }
 
     /// Returns the next step. Call this until it says to wait.
-    pub fn step(&mut self, now: BootInstant) -> UnitStep {
+    pub fn step(&mut self, now: BootInstant) -> UnitAction {
         if let Some(cause) = &self.end {
-            return UnitStep::End(cause.clone());
+            return UnitAction::End(cause.clone());
         }
         if self.phase == Phase::StartDue {
             self.phase = Phase::StartPending;
             self.look_at = now + LOOK_AGAIN_AFTER;
-            return UnitStep::Start(self.named[self.current].clone());
+            return UnitAction::Start(self.named[self.current].clone());
         }
         if now >= self.look_at {
-            return UnitStep::Look;
+            return UnitAction::Look;
         }
 
         match (&self.health, &self.check_run) {
             (Some(_), &CheckRun::Due(at)) if now >= at => {
                 self.check_run = CheckRun::Pending;
                 self.check_began_at = now;
-                UnitStep::Check
+                UnitAction::Check
             }
-            (Some(_), &CheckRun::Due(at)) => UnitStep::Wait(at.min(self.look_at)),
-            _ => UnitStep::Wait(self.look_at),
+            (Some(_), &CheckRun::Due(at)) => UnitAction::Wait(at.min(self.look_at)),
+            _ => UnitAction::Wait(self.look_at),
         }
     }
 
-    /// Takes the result of [`UnitStep::Start`].
+    /// Takes the result of [`UnitAction::Start`].
     pub fn started(&mut self, result: Result<(), ()>) {
         self.phase = Phase::StartReturned(result);
         self.look_soon();
     }
 
-    /// Takes the result of [`UnitStep::Check`].
+    /// Takes the result of [`UnitAction::Check`].
     pub fn checked(&mut self, result: Result<(), String>) {
         if let CheckRun::Outdated = self.check_run {
             self.check_run = CheckRun::Due(self.check_began_at);

@@ -7,9 +7,9 @@ use std::time::Duration;
 use quorumd_client::BootInstant;
 use quorumd_testkit::scripts::run_all;
 
-use super::lifecycle::{CheckPolicy, Lifecycle, UnitStep};
+use super::lifecycle::{CheckPolicy, Lifecycle, UnitAction};
 use super::state::UnitState;
-use super::stop_order::{BusyMounts, Leftovers, StopOrder, StopStep};
+use super::stop_order::{BusyMounts, Leftovers, StopAction, StopOrder};
 
 #[derive(goldenscript::Command)]
 pub(super) enum Command {
@@ -113,16 +113,16 @@ impl Host {
 
             let before = lifecycle.condition().clone();
             match lifecycle.step(self.now) {
-                UnitStep::Start(unit) => {
+                UnitAction::Start(unit) => {
                     self.print(&format!("start {unit}"));
                     self.is_starting = true;
                 }
-                UnitStep::Check => lifecycle.checked(self.check.clone().unwrap()),
-                UnitStep::Look if self.is_silent => lifecycle.observe(self.now, None),
-                UnitStep::Look => lifecycle.observe(self.now, Some(&self.states())),
-                UnitStep::Wait(until) if until > end => return Some(lifecycle),
-                UnitStep::Wait(until) => self.now = until,
-                UnitStep::End(cause) => {
+                UnitAction::Check => lifecycle.checked(self.check.clone().unwrap()),
+                UnitAction::Look if self.is_silent => lifecycle.observe(self.now, None),
+                UnitAction::Look => lifecycle.observe(self.now, Some(&self.states())),
+                UnitAction::Wait(until) if until > end => return Some(lifecycle),
+                UnitAction::Wait(until) => self.now = until,
+                UnitAction::End(cause) => {
                     let kind = if cause.has_failed { "failed" } else { "ended" };
                     self.print(&format!("{kind}: {}", cause.text));
                     return None;
@@ -140,7 +140,7 @@ impl Host {
         let order = self.stop.as_mut().unwrap();
         let leftovers = if result == "leftovers" { Leftovers::Remain } else { Leftovers::Gone };
         let next = match order.step(self.now, &states, leftovers) {
-            StopStep::Stop(next) => next,
+            StopAction::Stop(next) => next,
             step => return self.print(&format!("{step:?}")),
         };
 

@@ -31,7 +31,7 @@ pub(super) enum Leftovers {
 }
 
 #[derive(Debug)]
-pub(super) enum StopStep<'a> {
+pub(super) enum StopAction<'a> {
     /// Stop these units, and call [`StopOrder::refused`] if none of them stops.
     Stop(Vec<&'a UnitState>),
     Wait,
@@ -57,18 +57,18 @@ impl StopOrder {
         now: BootInstant,
         units: &'a [UnitState],
         leftovers: Leftovers,
-    ) -> StopStep<'a> {
+    ) -> StopAction<'a> {
         let next = next_to_stop(units);
         if leftovers == Leftovers::Gone {
             self.leftovers_since = None;
-            return if next.is_empty() { StopStep::Done } else { StopStep::Stop(next) };
+            return if next.is_empty() { StopAction::Done } else { StopAction::Stop(next) };
         }
 
         let waited = now.since(*self.leftovers_since.get_or_insert(now));
         if next.is_empty() || waited < LEFTOVER_PATIENCE {
-            return StopStep::Wait;
+            return StopAction::Wait;
         }
-        StopStep::Stop(next)
+        StopAction::Stop(next)
     }
 
     /// Takes the units that did not stop, and returns the mount points whose users must be killed.

@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::changes::UnitChanges;
 use super::group::{UnitGroup, failed};
-use super::lifecycle::{Lifecycle, SILENCE, UnitCondition, UnitStep};
+use super::lifecycle::{Lifecycle, SILENCE, UnitAction, UnitCondition};
 use super::state::UnitState;
 use super::stop_monitor::until_other_stop_hangs;
 use super::{Activity, systemctl};
@@ -53,15 +53,15 @@ impl Supervision<'_> {
 
         loop {
             match lifecycle.step(BootInstant::now()) {
-                UnitStep::End(cause) => return cause,
-                UnitStep::Start(unit) => {
+                UnitAction::End(cause) => return cause,
+                UnitAction::Start(unit) => {
                     start = Box::pin(async move { systemctl::start(&unit).await });
                 }
-                UnitStep::Check => {
+                UnitAction::Check => {
                     let check = self.check.clone().expect("the lifecycle has a check policy");
                     checks.spawn(async move { check.run().await });
                 }
-                UnitStep::Look => {
+                UnitAction::Look => {
                     let states = self.units.read_states().await;
                     lifecycle.observe(BootInstant::now(), states.as_deref());
                     self.show(states.as_deref(), lifecycle.started_count(), &mut status);
@@ -73,7 +73,7 @@ impl Supervision<'_> {
                         on_running();
                     }
                 }
-                UnitStep::Wait(until) => tokio::select! {
+                UnitAction::Wait(until) => tokio::select! {
                     biased;
                     result = &mut start => {
                         start = Box::pin(pending());

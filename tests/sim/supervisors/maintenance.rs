@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use quorumd_base::{LeaseId, Maintenance, ManageStep, Stage};
+use quorumd_base::{LeaseId, Maintenance, Stage, StageChange};
 use quorumd_engine::state::{ManageRequest, Operation};
 use quorumd_supervisor::policy::maintenance::{Action, Mode, next};
-use quorumd_supervisor::policy::{Input, Preference, Step};
+use quorumd_supervisor::policy::{Duty, Input, Preference};
 use quorumd_supervisor::{Event, Supervisor, WorkKind};
 
 use super::client::Client;
@@ -51,7 +51,7 @@ impl Cluster {
         for _ in 0..10 {
             holder = (0..self.nodes.len()).find(|&it| self.runs_service(it)).unwrap_or(holder);
             let step =
-                if self.rng.chance(1, 2) { ManageStep::Unmanage } else { ManageStep::Manage };
+                if self.rng.chance(1, 2) { StageChange::Unmanage } else { StageChange::Manage };
             self.operate(step);
 
             // The fault comes in the middle of the change.
@@ -65,7 +65,7 @@ impl Cluster {
         let deadline = self.now + 60 * SECOND;
         while self.record().is_some() || !(0..self.nodes.len()).any(|it| self.runs_service(it)) {
             crate::ensure!(self.now < deadline, "recovered", "no host serves: {:?}", self.record());
-            self.operate(ManageStep::Manage);
+            self.operate(StageChange::Manage);
             self.watch_unmanaged_work(SECOND);
         }
     }
@@ -79,19 +79,19 @@ impl Cluster {
     }
 
     /// Runs a command on any host. `--force` is used only where the holder has lost its power.
-    fn operate(&mut self, mut step: ManageStep) {
+    fn operate(&mut self, mut step: StageChange) {
         let record = self.record();
         if let Some(Maintenance { stage: Stage::Resuming, lease, .. }) = record {
             let is_off = self.supervisors.hosts.values().all(|host| host.work_lease != lease);
-            if step == ManageStep::Manage && (lease.is_none() || is_off) {
-                step = ManageStep::Force;
+            if step == StageChange::Manage && (lease.is_none() || is_off) {
+                step = StageChange::Force;
             }
         }
         let node = self.rng.below(self.nodes.len() as u64) as usize;
         self.submit_step(node, step, record);
     }
 
-    fn submit_step(&mut self, node: usize, step: ManageStep, record: Option<Maintenance>) {
+    fn submit_step(&mut self, node: usize, step: StageChange, record: Option<Maintenance>) {
         let if_revision = record.map(|record| record.revision);
         let request =
             ManageRequest { name: WORK.into(), step, if_revision, by: 7, note: String::new() };
@@ -108,7 +108,7 @@ impl Cluster {
 
         match (fault, self.supervisors.hosts.get_mut(&node)) {
             // The successor of a supervisor with its hands off gets the same state from disk.
-            (0, Some(host)) if !matches!(host.step, Step::HandsOff) => host.kill_supervisor(now),
+            (0, Some(host)) if !matches!(host.step, Duty::HandsOff) => host.kill_supervisor(now),
             (1 | 2, _) if self.nodes[node].process.is_some() => {
                 self.crash(node);
                 self.plan(lasts, SimEvent::Start(node));
@@ -150,7 +150,7 @@ impl Cluster {
         if !host.supervisor.can_run(now) {
             return;
         }
-        if is_hands_off && !matches!(host.step, Step::HandsOff) {
+        if is_hands_off && !matches!(host.step, Duty::HandsOff) {
             return self.take_hands_off(node);
         }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use quorumd_base::LeaseId;
 use quorumd_client::{BootInstant, StopCause};
 use quorumd_engine::replica::Ticket;
-use quorumd_supervisor::policy::{Input, Obstacle, Preference, Restart, Rounds, Settings, Step};
+use quorumd_supervisor::policy::{Duty, Input, Obstacle, Preference, Restart, Rounds, Settings};
 use quorumd_supervisor::{Event, Lifecycle, Outcome, Supervisor, Validity, WorkKind};
 
 use self::client::{Client, Request};
@@ -69,7 +69,7 @@ struct Service {
 struct Host {
     service: Service,
     rounds: Rounds,
-    step: Step,
+    step: Duty,
     step_began: BootInstant,
     /// The requirement for whose change the supervisor waits.
     unmet: Option<Obstacle>,
@@ -190,7 +190,7 @@ impl Host {
 
     /// Returns true from the start of the work until the supervisor has seen its end.
     fn has_work(&self) -> bool {
-        matches!(self.step, Step::Supervise(_))
+        matches!(self.step, Duty::Supervise(_))
     }
 
     fn work_runs(&self, now: u64) -> bool {

@@ -2,7 +2,7 @@
 
 use quorumd_client::CandidateState;
 use quorumd_supervisor::policy::{
-    Input, Observation, Obstacle, ObstacleKind, Step, Survey, better_behind, preempting,
+    Duty, Input, Observation, Obstacle, ObstacleKind, Survey, better_behind, preempting,
 };
 use quorumd_supervisor::{Action, Event, Supervisor};
 
@@ -31,61 +31,61 @@ impl Cluster {
         let local = self.boottime(node);
         let has_daemon = self.nodes[node].process.is_some();
         let mut obstacle = self.obstacle(node);
-        if matches!(self.host(node).step, Step::Qualify | Step::AwaitChange(_)) {
+        if matches!(self.host(node).step, Duty::Qualify | Duty::AwaitChange(_)) {
             obstacle = obstacle.or_else(|| self.address_obstacle(node));
         }
         let host = self.host(node);
 
         match host.step.clone() {
-            Step::Qualify | Step::Probe | Step::Grant(..) if !has_daemon => {
+            Duty::Qualify | Duty::Probe | Duty::Grant(..) if !has_daemon => {
                 return Some(Input::Unavailable("no daemon".to_owned()));
             }
-            Step::Qualify => {
+            Duty::Qualify => {
                 host.unmet.clone_from(&obstacle);
                 return Some(obstacle.map_or(Input::Qualified, Input::Unmet));
             }
-            Step::AwaitChange(_) => return (obstacle != host.unmet).then_some(Input::Done),
-            Step::Probe => {
+            Duty::AwaitChange(_) => return (obstacle != host.unmet).then_some(Input::Done),
+            Duty::Probe => {
                 host.supervisor.renew_at.get_or_insert(now);
                 let probed = Input::Probed(host.service.kind, host.validity());
                 return host.client.was_renewed.then_some(probed);
             }
-            Step::Grant(preference, _) => {
+            Duty::Grant(preference, _) => {
                 host.client.info = preference?.describe(None).unwrap_or_default();
                 host.supervisor.renew_at.get_or_insert(now);
                 return host.client.lease.map(|_| Input::Granted);
             }
-            Step::Enter => {
+            Duty::Enter => {
                 host.client.wants_lock = true;
                 host.supervisor.renew_at = Some(now);
             }
-            Step::AwaitTurn if host.client.is_held => return Some(Input::Acquired),
-            Step::AwaitTurn if obstacle.is_some() => return Some(Input::Declined),
-            Step::AwaitTurn => return self.await_turn(node),
-            Step::Survey => {
+            Duty::AwaitTurn if host.client.is_held => return Some(Input::Acquired),
+            Duty::AwaitTurn if obstacle.is_some() => return Some(Input::Declined),
+            Duty::AwaitTurn => return self.await_turn(node),
+            Duty::Survey => {
                 return Some(self.survey(node).map_or(Input::Declined, Input::Surveyed));
             }
-            Step::List(CandidateState::Starting, _) => self.maybe_pause_before_start(node),
-            Step::Start => return Some(self.start_unless_late(node)),
-            Step::Supervise(tenure) => {
+            Duty::List(CandidateState::Starting, _) => self.maybe_pause_before_start(node),
+            Duty::Start => return Some(self.start_unless_late(node)),
+            Duty::Supervise(tenure) => {
                 if let Some(outcome) = host.outcome.take() {
                     return Some(Input::Ended(outcome, host.own_end.take(), tenure));
                 }
                 self.follow_tenure(node, obstacle);
                 return None;
             }
-            Step::Release(cause) => {
+            Duty::Release(cause) => {
                 host.supervisor = Process::new(Supervisor::new(host.service.kind));
                 host.note = None;
                 self.revoke_work_lease(node, Role::Supervisor, cause);
                 self.forget_requests(node);
                 self.host(node).client = Client::default();
             }
-            Step::HandsOff => return None,
-            Step::List(..) | Step::Say(_) => {}
-            Step::ListFailure(_) => self.count_supervised("work failed"),
-            Step::Sleep(pause) => return (local >= host.step_began + pause).then_some(Input::Done),
-            Step::Exit(_) | Step::Fail => {
+            Duty::HandsOff => return None,
+            Duty::List(..) | Duty::Say(_) => {}
+            Duty::ListFailure(_) => self.count_supervised("work failed"),
+            Duty::Sleep(pause) => return (local >= host.step_began + pause).then_some(Input::Done),
+            Duty::Exit(_) | Duty::Fail => {
                 host.supervisor = Process::default();
                 return None;
             }
@@ -145,7 +145,7 @@ impl Cluster {
         let entries = self.queue_entries(node);
         let host = self.host(node);
         let lease = Observation::Lease(host.service.kind, host.validity());
-        let Step::Supervise(tenure) = &mut host.step else { return };
+        let Duty::Supervise(tenure) = &mut host.step else { return };
 
         tenure.observe(local, lease);
         tenure.observe(local, obstacle.map_or(Observation::CarrierReturned, Observation::Unmet));

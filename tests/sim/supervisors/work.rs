@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorumd_supervisor::{
-    Action, CheckPolicy, Event, Lifecycle, Renewal, Supervisor, UnitState, UnitStep, WorkKind,
+    Action, CheckPolicy, Event, Lifecycle, Renewal, Supervisor, UnitAction, UnitState, WorkKind,
 };
 
 use super::{Host, MILLISECOND, NEVER, Process, Role, Work};
@@ -152,20 +152,20 @@ impl Cluster {
 
         while let Some(lifecycle) = &mut host.lifecycle {
             match lifecycle.step(local) {
-                UnitStep::Start(_) => lifecycle.started(Ok(())),
-                UnitStep::Check if is_unlucky || now >= host.sick_at => {
+                UnitAction::Start(_) => lifecycle.started(Ok(())),
+                UnitAction::Check if is_unlucky || now >= host.sick_at => {
                     lifecycle.checked(Err("the check fails".to_owned()));
                 }
-                UnitStep::Check => lifecycle.checked(Ok(())),
-                UnitStep::Look => {
+                UnitAction::Check => lifecycle.checked(Ok(())),
+                UnitAction::Look => {
                     let shown = match runs {
                         true => "Id=app.service\nActiveState=active\nResult=success",
                         false => "Id=app.service\nActiveState=failed\nResult=exit-code",
                     };
                     lifecycle.observe(local, Some(&UnitState::read(shown)));
                 }
-                UnitStep::Wait(_) => return,
-                UnitStep::End(cause) => {
+                UnitAction::Wait(_) => return,
+                UnitAction::End(cause) => {
                     host.own_end = Some(cause);
                     return self.terminate_work(node);
                 }

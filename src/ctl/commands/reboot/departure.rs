@@ -37,7 +37,7 @@ pub(super) struct Departure {
     deadline: Option<Instant>,
 }
 
-enum Step {
+enum DepartureTask {
     Done,
     Moved,
     Wait(String),
@@ -69,18 +69,18 @@ impl Departure {
                 return Ok(wait);
             }
             match self.step(client).await? {
-                Step::Done => return Ok(Decision::Granted),
-                Step::Moved => {}
-                Step::Wait(reason) => {
+                DepartureTask::Done => return Ok(Decision::Granted),
+                DepartureTask::Moved => {}
+                DepartureTask::Wait(reason) => {
                     return Ok(Decision::Wait(Obstacle::Busy(escaped(reason.as_bytes()))));
                 }
             }
         }
     }
 
-    async fn step(&mut self, client: &Client) -> Result<Step, Failure> {
+    async fn step(&mut self, client: &Client) -> Result<DepartureTask, Failure> {
         if is_shutdown_inhibited().await {
-            return Ok(Step::Wait(
+            return Ok(DepartureTask::Wait(
                 "a program inhibits the shutdown: see `systemd-inhibit --list`".into(),
             ));
         }
@@ -90,33 +90,35 @@ impl Departure {
             // The user may only have the right to take a slot.
             Err(error) if error.code() == Some(Code::Forbidden) => {
                 print_note(&format!("not moving services, and not waiting for jobs: {error}"));
-                return Ok(Step::Done);
+                return Ok(DepartureTask::Done);
             }
             all => all?.services,
         };
 
         if let Some(obstacle) = obstacle_on(client, &services, &node).await? {
-            return Ok(Step::Wait(obstacle));
+            return Ok(DepartureTask::Wait(obstacle));
         }
 
         for view in services.iter().filter(|it| it.kind.fails_over() && it.hosts == [node.clone()])
         {
             match self.hand_over(client, view, &node).await? {
-                Step::Done => {}
-                Step::Moved => return Ok(Step::Moved),
-                Step::Wait(reason) => return Ok(Step::Wait(format!("{} {reason}", view.id()))),
+                DepartureTask::Done => {}
+                DepartureTask::Moved => return Ok(DepartureTask::Moved),
+                DepartureTask::Wait(reason) => {
+                    return Ok(DepartureTask::Wait(format!("{} {reason}", view.id())));
+                }
             }
         }
 
         if let Some(reason) = self.interrupted_service(&services) {
-            return Ok(Step::Wait(reason));
+            return Ok(DepartureTask::Wait(reason));
         }
 
         // New jobs are blocked first, or one could start right after the check.
         key(client).update(|reboots| close_for_jobs(reboots, &node)).await?;
         match running_job(client, &node).await {
-            Err(error) if error.code() == Some(Code::Forbidden) => Ok(Step::Done),
-            job => Ok(job?.map_or(Step::Done, Step::Wait)),
+            Err(error) if error.code() == Some(Code::Forbidden) => Ok(DepartureTask::Done),
+            job => Ok(job?.map_or(DepartureTask::Done, DepartureTask::Wait)),
         }
     }
 
@@ -147,16 +149,16 @@ impl Departure {
         client: &Client,
         view: &ServiceView,
         node: &str,
-    ) -> Result<Step, Failure> {
+    ) -> Result<DepartureTask, Failure> {
         let reliable = view.candidates.iter().filter(|it| view.may_rely_on(&it.host));
         let others: Vec<&CandidateView> = reliable.filter(|it| it.host != node).collect();
         let follows = others.iter().any(|it| it.state == CandidateState::Following);
         if others.is_empty() || follows {
-            return Ok(Step::Done);
+            return Ok(DepartureTask::Done);
         }
         if let Some(failed) = self.failed.get(&view.id()).filter(|it| Instant::now() < it.retry_at)
         {
-            return Ok(Step::Wait(failed.reason.clone()));
+            return Ok(DepartureTask::Wait(failed.reason.clone()));
         }
 
         // Of two hosts with slots, the earlier one may move its services to the later one.
@@ -181,27 +183,30 @@ impl Departure {
             let moved = move_to(client, view, host, self.move_timeout(view), pending()).await;
             self.failed.remove(&view.id());
             match moved {
-                Ok(_) => return Ok(Step::Moved),
+                Ok(_) => return Ok(DepartureTask::Moved),
                 Err(failure) if failure.is_refused() => {
                     print_note(&failure.message);
-                    return Ok(Step::Done);
+                    return Ok(DepartureTask::Done);
                 }
                 Err(failure) if failure.is_transient() => return Err(failure),
                 Err(failure) if self.move_timeout(view).is_zero() => {
-                    return Ok(Step::Wait(format!("stays on this host: {}", failure.message)));
+                    return Ok(DepartureTask::Wait(format!(
+                        "stays on this host: {}",
+                        failure.message
+                    )));
                 }
                 Err(failure) => reasons.push(failure.message),
             }
         }
 
         if reasons.is_empty() {
-            return Ok(Step::Wait(
+            return Ok(DepartureTask::Wait(
                 "has no standby at the moment: see `quorumctl services`".to_owned(),
             ));
         }
         let reason = format!("works on none of its standbys: {}", reasons.join("; "));
         self.failed.insert(view.id(), failed(reason.clone()));
-        Ok(Step::Wait(reason))
+        Ok(DepartureTask::Wait(reason))
     }
 }
 

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use quorumd_base::{Maintenance, ManageStep, Stage};
+use quorumd_base::{Maintenance, Stage, StageChange};
 use quorumd_client::messages::Situation;
 use quorumd_client::{CandidateView, Client, Code, Error, ServiceId, ServiceKind, ServiceView};
 use quorumd_supervisor::exit::{CONDITION_FAILED, Failure, NOT_FOUND, SUCCESS};
@@ -72,7 +72,7 @@ impl Unmanage {
                 }
             }
             Some((Stage::Requested, record)) => {
-                client.manage_step(&id, ManageStep::Manage, record).await?;
+                client.manage_step(&id, StageChange::Manage, record).await?;
                 return refuse(format!(
                     "{name} stays managed, because the supervisor on {host} has not responded: it \
                      is down or stopping, or cannot write its state"
@@ -124,7 +124,7 @@ impl Manage {
                 ask_to_continue()?;
             }
         }
-        let step = if self.force { ManageStep::Force } else { ManageStep::Manage };
+        let step = if self.force { StageChange::Force } else { StageChange::Manage };
         client.manage_step(&id, step, &record).await?;
 
         let is_reversed = |stage| !matches!(stage, None | Some(Stage::Resuming));
@@ -179,7 +179,7 @@ impl Manage {
             if !hosts.is_empty() {
                 return Ok(Some(hosts.join(" and ")));
             }
-            client.manage_step(id, ManageStep::Force, &record).await?;
+            client.manage_step(id, StageChange::Force, &record).await?;
             return Ok(None);
         }
 

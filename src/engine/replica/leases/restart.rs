@@ -43,7 +43,7 @@ const WAIT_MAX: Span = Span::from_secs(5);
 
 /// The next step of a daemon that was asked to stop.
 #[derive(Debug, PartialEq, Eq)]
-pub enum RestartStep {
+pub enum RestartAction {
     /// Submit this announcement, without waiting for its result.
     Announce(Box<Operation>),
     /// Go on serving.
@@ -114,9 +114,9 @@ impl PlannedRestart {
         polls: &Polls,
         is_isolated: impl FnOnce() -> bool,
         now: Moment,
-    ) -> RestartStep {
+    ) -> RestartAction {
         let Some(notice) = view.restart_notice(self.node, self.sidecar, now) else {
-            return RestartStep::Stop(StopReason::Ready);
+            return RestartAction::Stop(StopReason::Ready);
         };
         let now = now.instant;
         let accepted = self.announcements(view).count();
@@ -133,24 +133,24 @@ impl PlannedRestart {
                 && self.are_leases_covered(view, now)
                 && self.are_holders_informed(view, polls, now)
             {
-                return RestartStep::Stop(StopReason::Ready);
+                return RestartAction::Stop(StopReason::Ready);
             }
             if is_isolated() || self.is_silence_costly(view, now) {
-                return RestartStep::Stop(StopReason::NoMajority);
+                return RestartAction::Stop(StopReason::NoMajority);
             }
             if now.since(self.began) >= WAIT_MAX {
-                return RestartStep::Stop(StopReason::TimedOut);
+                return RestartAction::Stop(StopReason::TimedOut);
             }
         }
 
         if now < self.announce_at {
-            return RestartStep::Wait;
+            return RestartAction::Wait;
         }
         self.last_announced_at = now;
         self.silent_since.get_or_insert(now);
         self.announce_at = now + ANNOUNCE_EVERY;
         mutant!(RestartAnnouncedOnce, self.announce_at = now + limits::RESTART_TTL);
-        RestartStep::Announce(Box::new(notice.operation))
+        RestartAction::Announce(Box::new(notice.operation))
     }
 
     /// Returns this boot's announcements that are in force.

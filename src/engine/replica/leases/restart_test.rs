@@ -3,7 +3,7 @@
 use quorumd_base::Span;
 
 use crate::replica::tests::cluster::Cluster;
-use crate::replica::{PlannedRestart, Polls, RestartStep, StopReason};
+use crate::replica::{PlannedRestart, Polls, RestartAction, StopReason};
 use crate::state::Bind;
 
 const NEVER: u64 = u64::MAX;
@@ -72,19 +72,19 @@ impl Stop {
                 polls.fetch(&view, lease, cluster.now);
             }
             let step = if (self.is_starved_at)(millis) {
-                RestartStep::Wait
+                RestartAction::Wait
             } else {
                 restart.step(&view, &polls, || millis >= self.disconnected_at, cluster.moment())
             };
             drop(view);
 
             match step {
-                RestartStep::Announce(operation) if millis < self.stalled_at => {
+                RestartAction::Announce(operation) if millis < self.stalled_at => {
                     announcements.push(millis);
                     cluster.submit(node, *operation, ttl);
                 }
-                RestartStep::Announce(_) | RestartStep::Wait => {}
-                RestartStep::Stop(reason) => return (reason, millis),
+                RestartAction::Announce(_) | RestartAction::Wait => {}
+                RestartAction::Stop(reason) => return (reason, millis),
             }
             cluster.keepalive(node, lease, ttl);
             cluster.advance(PlannedRestart::STEP_EVERY);

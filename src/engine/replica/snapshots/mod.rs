@@ -26,7 +26,7 @@ use quorumd_base::{
 
 use crate::raft::LogStart;
 use crate::replica::snapshots::receiver::OfferContext;
-use crate::replica::snapshots::sender::Step;
+use crate::replica::snapshots::sender::TransferAction;
 use crate::replica::{Action, Gate, Replica, RequestError, SnapshotDone, SnapshotJob, View};
 use crate::state::{Bind, Claim, Lease, LeaseChange, Meta, Operation, Outcome, StateMachine};
 use crate::watch::History;
@@ -199,12 +199,16 @@ impl Replica {
         Some(SnapshotOffer { term, id, start, digest, epoch, rows, is_needed: false })
     }
 
-    pub(super) fn perform_steps(&mut self, now: Instant, steps: impl IntoIterator<Item = Step>) {
+    pub(super) fn perform_steps(
+        &mut self,
+        now: Instant,
+        steps: impl IntoIterator<Item = TransferAction>,
+    ) {
         for step in steps {
             match step {
-                Step::Ended(to) => self.raft.snapshot_ended(now, to),
-                Step::Job(job) => self.actions.push(Action::Snapshot(job)),
-                Step::Send(to, message) => self.send(to, PeerMessage::Snapshot(message)),
+                TransferAction::Ended(to) => self.raft.snapshot_ended(now, to),
+                TransferAction::Job(job) => self.actions.push(Action::Snapshot(job)),
+                TransferAction::Send(to, message) => self.send(to, PeerMessage::Snapshot(message)),
             }
         }
     }

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use quorumd_base::{Index, Instant, NodeId, Span, Term, limits, log};
 
-use super::sender::Step;
+use super::sender::TransferAction;
 use crate::replica::{SnapshotJob, SnapshotPhase, SnapshotStatus};
 use crate::wire::{SnapshotChunk, SnapshotMessage, SnapshotOffer, SnapshotRefusal};
 
@@ -125,11 +125,11 @@ impl Receiver {
         bytes_max: u64,
         disk_full: bool,
         now: Instant,
-    ) -> Step {
+    ) -> TransferAction {
         let id = chunk.id;
         let known = self.incoming.as_mut().filter(|it| (it.from, it.offer.id) == (from, id));
         let Some(incoming) = known else {
-            return Step::Send(from, refuse(id, SnapshotRefusal::Unknown));
+            return TransferAction::Send(from, refuse(id, SnapshotRefusal::Unknown));
         };
         incoming.at = now;
 
@@ -138,19 +138,19 @@ impl Receiver {
             || incoming.rows == incoming.offer.rows
             || unwritten >= limits::SNAPSHOT_CHUNKS_IN_FLIGHT
         {
-            return Step::Send(from, incoming.progress());
+            return TransferAction::Send(from, incoming.progress());
         }
         if disk_full {
-            return Step::Send(from, self.refused(from, id, SnapshotRefusal::DiskFull));
+            return TransferAction::Send(from, self.refused(from, id, SnapshotRefusal::DiskFull));
         }
 
         match incoming.check(&chunk, bytes_max) {
             Ok(()) => {
                 // The first chunk replaces the rows of a snapshot that was given up.
                 self.has_leftover &= chunk.number > 0;
-                Step::Job(SnapshotJob::Receive(chunk))
+                TransferAction::Job(SnapshotJob::Receive(chunk))
             }
-            Err(reason) => Step::Send(from, self.refused(from, id, reason)),
+            Err(reason) => TransferAction::Send(from, self.refused(from, id, reason)),
         }
     }
 
@@ -161,18 +161,18 @@ impl Receiver {
         id: u64,
         number: u32,
         result: Result<(), SnapshotRefusal>,
-    ) -> Option<Step> {
+    ) -> Option<TransferAction> {
         let incoming = self.incoming.as_mut().filter(|it| it.offer.id == id)?;
         if number != incoming.written || number >= incoming.next {
             return None;
         }
         let from = incoming.from;
         if let Err(reason) = result {
-            return Some(Step::Send(from, self.refused(from, id, reason)));
+            return Some(TransferAction::Send(from, self.refused(from, id, reason)));
         }
         incoming.written += 1;
         self.refusal = None;
-        Some(Step::Send(from, incoming.progress()))
+        Some(TransferAction::Send(from, incoming.progress()))
     }
 
     /// Returns the job that installs the snapshot, once all rows are written.

@@ -28,9 +28,9 @@ const GIVE_UP_FOR_OTHERS_AFTER: Span = Span::from_secs(3);
 /// Pause after a failed snapshot, before the core may request another one for the member.
 const RETRY_PAUSE: Span = Span::from_secs(2);
 
-/// A step that the caller must perform.
+/// What the caller must perform.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub(crate) enum TransferAction {
     /// The snapshot has ended: the core must probe this member again.
     Ended(NodeId),
     /// A job for the owner of `state.redb`.
@@ -194,12 +194,15 @@ impl Sender {
     }
 
     /// Gives up all snapshots, because this node no longer leads, or leads in another term.
-    pub(crate) fn abort(&mut self) -> Vec<Step> {
+    pub(crate) fn abort(&mut self) -> Vec<TransferAction> {
         self.waiting.clear();
         self.resting.clear();
         self.refusals.clear();
         let active = std::mem::take(&mut self.active);
-        active.into_values().map(|out| Step::Job(SnapshotJob::Close { id: out.id })).collect()
+        active
+            .into_values()
+            .map(|out| TransferAction::Job(SnapshotJob::Close { id: out.id }))
+            .collect()
     }
 
     /// Returns the member that receives the snapshot with this id.
@@ -229,10 +232,10 @@ impl Sender {
         to: NodeId,
         offer: Option<SnapshotOffer>,
         now: Instant,
-    ) -> Vec<Step> {
+    ) -> Vec<TransferAction> {
         let Some(out) = self.active.get_mut(&to) else { return Vec::new() };
         let Some(offer) = offer else { return self.fail(to, now) };
-        vec![Step::Send(to, out.begin(offer, now))]
+        vec![TransferAction::Send(to, out.begin(offer, now))]
     }
 
     /// Handles a chunk that was read. Without a chunk the snapshot is closed, and has failed.
@@ -241,7 +244,7 @@ impl Sender {
         to: NodeId,
         chunk: Option<SnapshotChunk>,
         now: Instant,
-    ) -> Vec<Step> {
+    ) -> Vec<TransferAction> {
         let Some(out) = self.active.get_mut(&to) else { return Vec::new() };
         let Some(chunk) = chunk else { return self.fail(to, now) };
         if out.reader != Reader::Busy {
@@ -269,7 +272,7 @@ impl Sender {
         to: NodeId,
         (id, next, done): (u64, u32, bool),
         now: Instant,
-    ) -> Vec<Step> {
+    ) -> Vec<TransferAction> {
         let Some(out) = self.active.get_mut(&to).filter(|out| out.id == id) else {
             return Vec::new();
         };
@@ -280,7 +283,7 @@ impl Sender {
         if done {
             self.refusals.remove(&to);
             self.active.remove(&to);
-            return vec![Step::Job(SnapshotJob::Close { id }), Step::Ended(to)];
+            return vec![TransferAction::Job(SnapshotJob::Close { id }), TransferAction::Ended(to)];
         }
         if next != out.wanted {
             out.wanted = next;
@@ -301,13 +304,13 @@ impl Sender {
         id: u64,
         reason: SnapshotRefusal,
         now: Instant,
-    ) -> Vec<Step> {
+    ) -> Vec<TransferAction> {
         let Some(out) = self.active.get_mut(&to).filter(|out| out.id == id) else {
             return Vec::new();
         };
         if reason == SnapshotRefusal::Unknown {
             let again = out.offer().cloned().map(|offer| out.begin(offer, now));
-            return Vec::from_iter(again.map(|offer| Step::Send(to, offer)));
+            return Vec::from_iter(again.map(|offer| TransferAction::Send(to, offer)));
         }
         log::warn!(member = %to, %reason, "a member rejected a snapshot");
         self.refusals.insert(to, reason);
@@ -315,7 +318,7 @@ impl Sender {
     }
 
     /// Returns all steps that are due at `now`, within the limit of bytes per second.
-    pub(crate) fn advance(&mut self, bytes_per_second: u64, now: Instant) -> Vec<Step> {
+    pub(crate) fn advance(&mut self, bytes_per_second: u64, now: Instant) -> Vec<TransferAction> {
         let mut steps = Vec::new();
         if self.waiting.is_empty() && self.resting.is_empty() && self.active.is_empty() {
             return steps;
@@ -324,7 +327,7 @@ impl Sender {
         let rested = self.resting.iter().filter(|(_, until)| **until <= now);
         for to in rested.map(|(&to, _)| to).collect::<Vec<_>>() {
             self.resting.remove(&to);
-            steps.push(Step::Ended(to));
+            steps.push(TransferAction::Ended(to));
         }
         for to in self.active.keys().copied().collect::<Vec<_>>() {
             steps.extend(self.advance_one(to, bytes_per_second, now));
@@ -335,7 +338,7 @@ impl Sender {
             self.ids_used += 1;
             let id = self.ids_used;
             self.active.insert(to, Outgoing::new(id, now));
-            steps.push(Step::Job(SnapshotJob::Open { id }));
+            steps.push(TransferAction::Job(SnapshotJob::Open { id }));
         }
         steps
     }
@@ -346,7 +349,12 @@ impl Sender {
         if self.waiting.is_empty() { GIVE_UP_AFTER } else { GIVE_UP_FOR_OTHERS_AFTER }
     }
 
-    fn advance_one(&mut self, to: NodeId, bytes_per_second: u64, now: Instant) -> Vec<Step> {
+    fn advance_one(
+        &mut self,
+        to: NodeId,
+        bytes_per_second: u64,
+        now: Instant,
+    ) -> Vec<TransferAction> {
         let patience = self.patience();
         let out = self.active.get_mut(&to).expect("callers pass a member with an active snapshot");
         let Some(offer) = out.offer() else { return Vec::new() };
@@ -357,7 +365,7 @@ impl Sender {
 
         let mut steps = Vec::new();
         if now.since(out.last_offer_at) >= OFFER_INTERVAL {
-            steps.push(Step::Send(to, SnapshotMessage::Offer(offer.clone())));
+            steps.push(TransferAction::Send(to, SnapshotMessage::Offer(offer.clone())));
             out.last_offer_at = now;
         }
         if !out.is_accepted() {
@@ -379,7 +387,7 @@ impl Sender {
             let bytes = chunk.size_bytes() as u64;
             let micros = bytes.saturating_mul(1_000_000) / bytes_per_second.max(1);
             self.pace = self.pace.max(now) + Span::from_micros(micros);
-            steps.push(Step::Send(to, SnapshotMessage::Chunk(chunk.clone())));
+            steps.push(TransferAction::Send(to, SnapshotMessage::Chunk(chunk.clone())));
             out.send += 1;
         }
 
@@ -387,7 +395,7 @@ impl Sender {
             out.reader = Reader::Busy;
             let number = out.read;
             let after = out.after.clone();
-            steps.push(Step::Job(SnapshotJob::Read { id: out.id, number, after }));
+            steps.push(TransferAction::Job(SnapshotJob::Read { id: out.id, number, after }));
         }
         steps
     }
@@ -438,9 +446,9 @@ impl Sender {
         waiting.chain(resting).chain(active).collect()
     }
 
-    fn fail(&mut self, to: NodeId, now: Instant) -> Vec<Step> {
+    fn fail(&mut self, to: NodeId, now: Instant) -> Vec<TransferAction> {
         let Some(out) = self.active.remove(&to) else { return Vec::new() };
         self.resting.insert(to, now + RETRY_PAUSE);
-        vec![Step::Job(SnapshotJob::Close { id: out.id })]
+        vec![TransferAction::Job(SnapshotJob::Close { id: out.id })]
     }
 }

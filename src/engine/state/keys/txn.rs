@@ -18,11 +18,11 @@ use crate::state::{
 /// The list that the comparisons of a transaction have chosen.
 struct Chosen<'a> {
     succeeded: bool,
-    steps: Vec<Step<'a>>,
+    steps: Vec<ChosenOperation<'a>>,
 }
 
 /// One operation of a chosen list.
-enum Step<'a> {
+enum ChosenOperation<'a> {
     Operation(&'a TxnOperation),
     Txn(Chosen<'a>),
 }
@@ -32,8 +32,8 @@ impl<'a> Chosen<'a> {
     fn operations(&self, all: &mut Vec<&'a TxnOperation>) {
         for step in &self.steps {
             match step {
-                Step::Operation(operation) => all.push(operation),
-                Step::Txn(chosen) => chosen.operations(all),
+                ChosenOperation::Operation(operation) => all.push(operation),
+                ChosenOperation::Txn(chosen) => chosen.operations(all),
             }
         }
     }
@@ -97,12 +97,12 @@ impl StateMachine {
     }
 
     fn read_all(&self, chosen: &Chosen<'_>) -> Vec<TxnResult> {
-        let read = |step: &Step<'_>| match step {
-            Step::Operation(TxnOperation::Get(selection)) => {
+        let read = |step: &ChosenOperation<'_>| match step {
+            ChosenOperation::Operation(TxnOperation::Get(selection)) => {
                 Some(TxnResult::Got(self.selected_records(selection)))
             }
-            Step::Operation(_) => None,
-            Step::Txn(chosen) => {
+            ChosenOperation::Operation(_) => None,
+            ChosenOperation::Txn(chosen) => {
                 let succeeded = chosen.succeeded;
                 let results = self.read_all(chosen);
                 Some(TxnResult::Txn { succeeded, results })
@@ -138,8 +138,8 @@ impl StateMachine {
         let mut steps = Vec::new();
         for operation in if succeeded { &txn.then } else { &txn.or_else } {
             steps.push(match operation {
-                TxnOperation::Txn(txn) => Step::Txn(self.compare_all(txn, work)?),
-                _ => Step::Operation(operation),
+                TxnOperation::Txn(txn) => ChosenOperation::Txn(self.compare_all(txn, work)?),
+                _ => ChosenOperation::Operation(operation),
             });
         }
         Ok(Chosen { succeeded, steps })
@@ -182,9 +182,9 @@ impl StateMachine {
     }
 
     fn run_all(&mut self, chosen: &Chosen<'_>, effects: &mut Effects) -> Vec<TxnResult> {
-        let run = |step: &Step<'_>| match step {
-            Step::Operation(operation) => self.run(operation, effects),
-            Step::Txn(chosen) => {
+        let run = |step: &ChosenOperation<'_>| match step {
+            ChosenOperation::Operation(operation) => self.run(operation, effects),
+            ChosenOperation::Txn(chosen) => {
                 let results = self.run_all(chosen, effects);
                 TxnResult::Txn { succeeded: chosen.succeeded, results }
             }

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorumd_base::{Feature, LeaseId, Maintenance, ManageStep, Revision, Stage, UNMANAGED_PREFIX};
+use quorumd_base::{Feature, LeaseId, Maintenance, Revision, Stage, StageChange, UNMANAGED_PREFIX};
 
 use crate::state::machine::Effects;
 use crate::state::{Bind, Outcome, QueueKind, QueueName, Refusal, StateMachine};
@@ -22,7 +22,7 @@ pub struct ManageRequest {
     /// The name of the election.
     pub name: Bytes,
     /// The step.
-    pub step: ManageStep,
+    pub step: StageChange,
     /// The revision that the record must have, so that a late step cannot confirm a newer request.
     pub if_revision: Option<Revision>,
     /// The user who sent the request.
@@ -41,7 +41,7 @@ impl StateMachine {
         Maintenance::parse(&content.value, content.lease, revision)
     }
 
-    /// Returns true if only [`ManageStep::Force`] can end this lease or its queue entries.
+    /// Returns true if only [`StageChange::Force`] can end this lease or its queue entries.
     pub fn is_pinned(&self, lease: LeaseId) -> bool {
         let Some(lease) = self.leases.find(lease) else { return false };
         let prefix = UNMANAGED_PREFIX.as_bytes();
@@ -71,7 +71,7 @@ impl StateMachine {
 
         let result = match record {
             Some(record) => self.take_step(request, &record, effects).ok_or(outdated),
-            None if request.step == ManageStep::Unmanage => {
+            None if request.step == StageChange::Unmanage => {
                 self.begin_maintenance(request, effects)
             }
             None => Err(outdated),
@@ -104,8 +104,8 @@ impl StateMachine {
         record: &Maintenance,
         effects: &mut Effects,
     ) -> Option<()> {
-        use ManageStep::{Block, Confirm, Force, Manage, Resume, Unmanage};
         use Stage::{Blocked, Confirmed, Requested, Resuming};
+        use StageChange::{Block, Confirm, Force, Manage, Resume, Unmanage};
 
         let key = Bytes::from(Maintenance::key(&request.name));
         let stage = match (request.step, record.stage, record.lease) {

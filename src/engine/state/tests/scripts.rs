@@ -12,7 +12,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 use goldenscript::{Argument, ArgumentConsumer, Context};
 use quorumd_base::{
-    Boot, Epoch, LeaseId, ManageStep, NodeId, RequestId, Revision, Sequence, Span, Term, Token,
+    Boot, Epoch, LeaseId, NodeId, RequestId, Revision, Sequence, Span, StageChange, Term, Token,
     WallMillis, limits,
 };
 use quorumd_testkit::caught_by;
@@ -780,7 +780,7 @@ fn candidacy(args: &mut ArgumentConsumer<'_>) -> Result<Candidacy> {
 fn manage_request(args: &mut ArgumentConsumer<'_>) -> Result<ManageRequest> {
     Ok(ManageRequest {
         if_revision: take(args, "if_revision")?.map(Revision),
-        step: ManageStep::named(&next::<String>(args)?).ok_or("unknown step")?,
+        step: StageChange::named(&next::<String>(args)?).ok_or("unknown step")?,
         name: value(&next::<String>(args)?),
         by: 0,
         note: "note".to_owned(),

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use http::StatusCode;
-use quorumd_base::{ManageStep, NodeId, limits};
+use quorumd_base::{NodeId, StageChange, limits};
 use quorumd_client::messages::ServiceKind;
 use quorumd_engine::state::{ManageRequest, Operation, QueueKind, QueueName};
 use quorumd_support::os::time_text;
@@ -28,7 +28,7 @@ pub(crate) async fn take_step(context: &Context, request: ApiRequest) -> ApiResu
     let name = Bytes::from(id.to_string());
     let params = request.params(&["if_revision", "reason", "step"])?;
     let step = params.bytes("step").unwrap_or_default();
-    let step = str::from_utf8(&step).ok().and_then(ManageStep::named).ok_or_else(|| {
+    let step = str::from_utf8(&step).ok().and_then(StageChange::named).ok_or_else(|| {
         ApiError::invalid("\"step\" must be unmanage, block, confirm, manage, resume or force")
     })?;
 
@@ -49,7 +49,7 @@ pub(crate) async fn take_step(context: &Context, request: ApiRequest) -> ApiResu
         ));
     }
 
-    if step == ManageStep::Force {
+    if step == StageChange::Force {
         // This node may not have applied the record yet.
         context.node.barrier(Consistency::Linearizable, params.timeout()?).await?;
         if let Some(holder) = holder(context, &name)

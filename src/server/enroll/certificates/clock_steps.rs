@@ -9,9 +9,9 @@ use quorumd_base::lock;
 const STEP_MIN: Duration = Duration::from_hours(1);
 
 /// What both clocks showed at the daemon's start, or after the last step.
-pub(super) struct ClockSteps(Mutex<(Instant, SystemTime)>);
+pub(super) struct ClockJumps(Mutex<(Instant, SystemTime)>);
 
-impl ClockSteps {
+impl ClockJumps {
     pub(super) fn new() -> Self {
         Self(Mutex::new((Instant::now(), SystemTime::now())))
     }
@@ -37,7 +37,7 @@ mod tests {
     fn a_step_in_either_direction_counts_like_a_start() {
         let day = Duration::from_hours(24);
         let (start, wall) = (Instant::now(), SystemTime::now());
-        let steps = ClockSteps(Mutex::new((start, wall)));
+        let steps = ClockJumps(Mutex::new((start, wall)));
 
         for (passed, shown, steady) in [(5, 5, 5), (6, 400, 0), (8, 402, 2), (9, 9, 0)] {
             assert_eq!(steps.observe(start + day * passed, wall + day * shown), day * steady);

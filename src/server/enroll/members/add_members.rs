@@ -110,9 +110,9 @@ impl DialSchedule {
     }
 }
 
-/// The next step for one joining host.
+/// What to do next for one joining host.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum JoinAction {
     /// Delete the host's record, which is no longer needed.
     Delete,
     /// Dial the host to learn whether it is up, and its incarnation.
@@ -136,16 +136,16 @@ async fn process_joins(node: &Node, schedule: &mut DialSchedule) {
     for (name, found) in joins {
         let key = format!("{JOINS}{name}");
         match step(node, &name, &found.record) {
-            Step::Delete => finished.push((key, found.revision)),
-            Step::Dial if schedule.is_due(&name, Instant::now()) && due.len() < DIALS_MAX => {
+            JoinAction::Delete => finished.push((key, found.revision)),
+            JoinAction::Dial if schedule.is_due(&name, Instant::now()) && due.len() < DIALS_MAX => {
                 due.push((name, found.record));
             }
-            Step::Dial | Step::Wait => {}
-            Step::Note(member, role) => {
+            JoinAction::Dial | JoinAction::Wait => {}
+            JoinAction::Note(member, role) => {
                 let record = JoinRecord { role, ..found.record };
                 added.push((name, Stored { record, revision: found.revision }, member));
             }
-            Step::Promote(member) => promote(node, &name, member).await,
+            JoinAction::Promote(member) => promote(node, &name, member).await,
         }
     }
 
@@ -157,12 +157,12 @@ async fn process_joins(node: &Node, schedule: &mut DialSchedule) {
 }
 
 /// Returns the next step for the host `name`.
-fn step(node: &Node, name: &str, join: &JoinRecord) -> Step {
+fn step(node: &Node, name: &str, join: &JoinRecord) -> JoinAction {
     let status = node.status();
     let replica = &status.replica;
     let membership = &replica.membership;
     if !replica.membership_committed {
-        return Step::Wait;
+        return JoinAction::Wait;
     }
     let is_settled = !membership.is_joint() && membership.goal().is_none();
 
@@ -172,14 +172,14 @@ fn step(node: &Node, name: &str, join: &JoinRecord) -> Step {
         let is_name_in_use = join.ephemeral_ms.is_some()
             && join.replaces.is_some_and(|old| !ephemeral::is_replaceable(node, NodeId(old)));
         if was_removed || is_name_in_use || joins::is_cancelled(node, join) {
-            return Step::Delete;
+            return JoinAction::Delete;
         }
-        return if is_settled { Step::Dial } else { Step::Wait };
+        return if is_settled { JoinAction::Dial } else { JoinAction::Wait };
     };
 
     // The join was cancelled, or another host has taken the name.
     if join.added.is_some_and(|added| added != member.get()) {
-        return Step::Delete;
+        return JoinAction::Delete;
     }
 
     let votes = membership.voters().contains(&member)
@@ -189,19 +189,19 @@ fn step(node: &Node, name: &str, join: &JoinRecord) -> Step {
     // Until the member has reported its key, only this record says which certificate it owns.
     let is_needed = ownership::is_unreported(node, name, member) || join.awaits_registration();
     if awaited_role == Role::Learner && !is_needed {
-        return Step::Delete;
+        return JoinAction::Delete;
     }
     if join.added.is_none() || join.role != awaited_role {
-        return Step::Note(member, awaited_role);
+        return JoinAction::Note(member, awaited_role);
     }
 
     let keeps_up = replica.members.iter().any(|other| {
         other.node == member && other.progress.is_some_and(|progress| progress.recent_active)
     });
     if awaited_role == Role::Voter && is_settled && keeps_up {
-        Step::Promote(member)
+        JoinAction::Promote(member)
     } else {
-        Step::Wait
+        JoinAction::Wait
     }
 }
 
@@ -290,7 +290,7 @@ async fn add(node: &Node, schedule: &mut DialSchedule, due: Vec<(String, JoinRec
     for (name, join, incarnation) in responding {
         let current = find::<JoinRecord>(node, &format!("{JOINS}{name}"));
         let is_unchanged = current.is_some_and(|current| current.record == join);
-        if is_unchanged && step(node, &name, &join) == Step::Dial {
+        if is_unchanged && step(node, &name, &join) == JoinAction::Dial {
             let member = Member { name, address: join.address };
             found.insert(incarnation, (member, join.replaces.map(NodeId)));
         }

@@ -1,7 +1,7 @@
 //! Carries out the announcements of a planned restart, as `replica/leases/restart.rs` decides.
 
 use quorumd_base::{Span, limits, log};
-use quorumd_engine::replica::{PlannedRestart, RestartStep, StopReason};
+use quorumd_engine::replica::{PlannedRestart, RestartAction, StopReason};
 use quorumd_engine::state::Sidecar;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -32,14 +32,14 @@ impl Node {
             let is_isolated = || status.is_isolated();
             let step = restart.step(&self.view(), &self.polls(), is_isolated, Clock.moment());
             match step {
-                RestartStep::Announce(operation) => {
+                RestartAction::Announce(operation) => {
                     let node = self.clone();
                     let timeout = limits::RESTART_TTL;
                     announcements
                         .spawn(async move { node.submit(*operation, None, timeout).await });
                 }
-                RestartStep::Wait => {}
-                RestartStep::Stop(stop_reason) => break stop_reason,
+                RestartAction::Wait => {}
+                RestartAction::Stop(stop_reason) => break stop_reason,
             }
 
             // The time for the holders begins with the step that sees the first acceptance.

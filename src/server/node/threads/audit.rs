@@ -14,7 +14,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use quorumd_base::{
-    DRAINED_KEY, MOVE_PREFIX, ManageStep, NodeId, PAUSE_PREFIX, Priority, REBOOT_KEY, RESET_KEY,
+    DRAINED_KEY, MOVE_PREFIX, NodeId, PAUSE_PREFIX, Priority, REBOOT_KEY, RESET_KEY, StageChange,
     limits, log,
 };
 use quorumd_engine::replica::{AuditRecord, Intervention, Takeover};
@@ -120,10 +120,10 @@ fn describe(intervention: &Intervention, name_of: &dyn Fn(NodeId) -> String) -> 
         Intervention::DeletedAll => "deleted all keys".to_owned(),
         Intervention::Described(action) => action.clone(),
         Intervention::Managed(name, step) => match step {
-            ManageStep::Unmanage => format!("unmanaged {}", quoted(name)),
-            ManageStep::Manage => format!("managed {} again", quoted(name)),
-            ManageStep::Force => format!("managed {} again by force", quoted(name)),
-            ManageStep::Block | ManageStep::Confirm | ManageStep::Resume => return Vec::new(),
+            StageChange::Unmanage => format!("unmanaged {}", quoted(name)),
+            StageChange::Manage => format!("managed {} again", quoted(name)),
+            StageChange::Force => format!("managed {} again by force", quoted(name)),
+            StageChange::Block | StageChange::Confirm | StageChange::Resume => return Vec::new(),
         },
         Intervention::Restored(keys) => format!("restored a backup (keys: {keys})"),
         Intervention::TookOver(all) => return all.iter().map(|it| takeover(it, name_of)).collect(),

@@ -26,11 +26,11 @@ pub(super) struct Defragmenter {
     peak_bytes: u64,
     /// The latest end of the grace periods that began before this pass.
     grace_ends: Instant,
-    next_step: Option<Step>,
+    next_step: Option<Slice>,
 }
 
 #[derive(Debug)]
-struct Step {
+struct Slice {
     at: Instant,
     /// The last key that this pass has moved.
     after: Option<Bytes>,
@@ -61,7 +61,7 @@ impl Defragmenter {
     pub(super) fn begin_pass(&mut self, now: Instant) {
         // A period can wait for one earlier period (`replica/grace.rs`).
         self.grace_ends = now + limits::WATCH_GRACE.times(2);
-        self.next_step = Some(Step { at: now, after: None });
+        self.next_step = Some(Slice { at: now, after: None });
     }
 
     /// Returns when the next step is due, if a pass is under way.
@@ -71,9 +71,9 @@ impl Defragmenter {
 
     /// Moves the next keys of the pass.
     pub(super) fn step(&mut self, view: &mut View, now: Instant) {
-        let Some(Step { after, .. }) = self.next_step.take() else { return };
+        let Some(Slice { after, .. }) = self.next_step.take() else { return };
         if now < self.grace_ends && keeps_compacted_revisions(view) {
-            self.next_step = Some(Step { at: now + GRACE_PAUSE, after });
+            self.next_step = Some(Slice { at: now + GRACE_PAUSE, after });
             return;
         }
         let last = view.machine.reallocate(after.as_ref(), STEP_BYTES);
@@ -81,7 +81,7 @@ impl Defragmenter {
             let store_bytes = view.machine.history_bytes();
             log::info!(store_bytes, "repacked the remaining keys after a large deletion");
         }
-        self.next_step = last.map(|last| Step { at: now + STEP_PAUSE, after: Some(last) });
+        self.next_step = last.map(|last| Slice { at: now + STEP_PAUSE, after: Some(last) });
     }
 }
 

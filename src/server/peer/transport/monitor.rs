@@ -18,7 +18,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use super::error::PeerError;
 use super::replacement::{GiveUp, HelloWait};
 use super::shared_stream::SharedStream;
-use super::silence::{Pace, Silence, Step};
+use super::silence::{Pace, Silence, SilenceAction};
 use super::stall::{Redials, Sending, Verdict};
 use super::tcp_info::{round_trip, sending};
 
@@ -121,19 +121,19 @@ impl Monitor {
         let now = Instant::now();
         let step = lock(&self.silence).judge(pace, round_trip, now);
         match step {
-            Step::Probe => {}
-            Step::Silent => {
+            SilenceAction::Probe => {}
+            SilenceAction::Silent => {
                 self.silent_since.send_modify(|since| *since = since.or(Some(now)));
                 // No further write may follow that would find the probe overdue.
                 self.begin_watching();
                 self.silence_changed.notified().await;
             }
-            Step::Wait(due) => tokio::select! {
+            SilenceAction::Wait(due) => tokio::select! {
                 () = sleep_until(due.into()) => {}
                 () = self.silence_changed.notified() => {}
             },
         }
-        step == Step::Probe
+        step == SilenceAction::Probe
     }
 
     /// Returns since when the connection has counted as silent.

@@ -64,7 +64,7 @@ impl Pace {
 
 /// What to do next about a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum SilenceAction {
     /// Send a probe, and judge again.
     Probe,
     /// Nothing changes before something arrives.
@@ -123,7 +123,8 @@ impl Silence {
         was_silent
     }
 
-    /// Notes that a message was written. Returns true if the last [`Step::Wait`] is now too long.
+    /// Notes that a message was written. Returns true if the last [`SilenceAction::Wait`] is now
+    /// too long.
     pub(super) fn written(&mut self, now: Instant) -> bool {
         self.written_at.get_or_insert(now);
         let was_idle = self.stage == Stage::Idle;
@@ -133,10 +134,15 @@ impl Silence {
         was_idle
     }
 
-    pub(super) fn judge(&mut self, pace: Pace, round_trip: Duration, now: Instant) -> Step {
+    pub(super) fn judge(
+        &mut self,
+        pace: Pace,
+        round_trip: Duration,
+        now: Instant,
+    ) -> SilenceAction {
         if round_trip > ROUND_TRIP_OF_LAN && now >= self.measurement_due {
             self.measurement_due = now + self.measurements.pause();
-            return Step::Probe;
+            return SilenceAction::Probe;
         }
 
         let (due, next) = match self.stage {
@@ -151,15 +157,15 @@ impl Silence {
                 (at + self.factor(now) * patience, Stage::Missed(now))
             }
             Stage::Missed(at) => (at + SECOND_LOOK, Stage::Silent),
-            Stage::Silent => return Step::Silent,
+            Stage::Silent => return SilenceAction::Silent,
         };
         if now < due {
-            return Step::Wait(due);
+            return SilenceAction::Wait(due);
         }
 
         self.stage = next;
         match next {
-            Stage::Probed(_) => Step::Probe,
+            Stage::Probed(_) => SilenceAction::Probe,
             _ => self.judge(pace, round_trip, now),
         }
     }
@@ -185,9 +191,9 @@ mod tests {
         let mut now = from;
         loop {
             match silence.judge(pace, trip, now) {
-                Step::Probe => {}
-                Step::Silent => return now - from,
-                Step::Wait(due) => now = due,
+                SilenceAction::Probe => {}
+                SilenceAction::Silent => return now - from,
+                SilenceAction::Wait(due) => now = due,
             }
         }
     }
@@ -228,7 +234,7 @@ mod tests {
                 silence.heard(now);
                 silence.written(now);
             }
-            let is_probe = silence.judge(pace, round_trip, now) == Step::Probe;
+            let is_probe = silence.judge(pace, round_trip, now) == SilenceAction::Probe;
             if is_probe {
                 silence.heard(now);
             }
@@ -254,20 +260,29 @@ mod tests {
     fn only_the_first_write_ends_the_wait_of_an_idle_connection() {
         let now = Instant::now();
         let mut silence = Silence::new(now);
-        assert_eq!(silence.judge(Pace::OF_LEARNER, LAN, now), Step::Wait(now + millis(8_000)));
+        assert_eq!(
+            silence.judge(Pace::OF_LEARNER, LAN, now),
+            SilenceAction::Wait(now + millis(8_000))
+        );
         silence.heard(now);
         assert_eq!([silence.written(now), silence.written(now)], [true, false]);
-        assert_eq!(silence.judge(Pace::OF_LEARNER, LAN, now), Step::Wait(now + millis(500)));
+        assert_eq!(
+            silence.judge(Pace::OF_LEARNER, LAN, now),
+            SilenceAction::Wait(now + millis(500))
+        );
     }
 
     #[test]
     fn a_node_that_was_paused_reads_before_it_judges() {
         let (start, pause) = (Instant::now(), millis(60_000));
         let mut silence = Silence::new(start);
-        assert_eq!(silence.judge(Pace::BETWEEN_VOTERS, LAN, start + pause), Step::Probe);
+        assert_eq!(silence.judge(Pace::BETWEEN_VOTERS, LAN, start + pause), SilenceAction::Probe);
 
         let now = start + 2 * pause;
-        assert_eq!(silence.judge(Pace::BETWEEN_VOTERS, LAN, now), Step::Wait(now + SECOND_LOOK));
+        assert_eq!(
+            silence.judge(Pace::BETWEEN_VOTERS, LAN, now),
+            SilenceAction::Wait(now + SECOND_LOOK)
+        );
         assert!(!silence.heard(now));
     }
 
