@@ -262,7 +262,7 @@ pub const HOST_LEASE_ENTRIES_MAX: usize = 256;
 ///
 /// It is a sixteenth of the time to live, and at least 50 ms. That allows for hardware clocks that
 /// are each wrong by 2 %, while a crystal drifts by less than 0.02 %.
-pub const fn promise_margin(ttl: Span) -> Span {
+pub const fn deadline_margin(ttl: Span) -> Span {
     let part = ttl.divided_by(16);
     let least = Span::from_millis(50);
     if part.as_micros() > least.as_micros() { part } else { least }
@@ -496,7 +496,7 @@ const _: () = assert!(
 );
 const _: () = assert!(HELLO_BYTES_MAX < FRAME_BYTES_MAX, "a hello must fit in a frame");
 const _: () = assert!(
-    TTL_MIN.as_micros() > 4 * promise_margin(TTL_MIN).as_micros(),
+    TTL_MIN.as_micros() > 4 * deadline_margin(TTL_MIN).as_micros(),
     "the margin must leave most of the shortest lease to its holder"
 );
 const _: () = assert!(

@@ -251,7 +251,7 @@ mutations! {
     ProgressTooEarly,
     /// The time for which a holder may rely on its lease counts from the arrival of the response,
     /// and not from the sending of the request.
-    PromiseFromAnswer,
+    DeadlineFromResponse,
     /// The time that a write has waited behind another one counts towards a hung disk.
     QueuedWriteHangs,
     /// A watcher is too slow when the history has moved past it, even if none of its keys changed.

@@ -1,7 +1,7 @@
 //! The formulas for the timing of leases on which daemons, clients and supervisors must agree.
 //!
 //! `docs/operations/failover.md` explains them. The daemon's margin is
-//! [`promise_margin`](crate::limits::promise_margin).
+//! [`deadline_margin`](crate::limits::deadline_margin).
 
 use std::time::Duration;
 

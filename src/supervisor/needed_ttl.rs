@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorumd_base::Span;
-use quorumd_base::limits::promise_margin;
+use quorumd_base::limits::deadline_margin;
 use quorumd_base::timing::renewal_interval;
 use quorumd_client::BootInstant;
 
@@ -27,7 +27,7 @@ pub(super) fn needed_ttl(ttl: Duration, kind: WorkKind, delay: Duration) -> Opti
 /// Returns how late a renewal may be before the work is interrupted.
 fn tolerated_delay(ttl: Duration, kind: WorkKind) -> Duration {
     let renewed_at = BootInstant::default();
-    let valid_for = ttl.saturating_sub(promise_margin(Span::from_duration(ttl)).as_duration());
+    let valid_for = ttl.saturating_sub(deadline_margin(Span::from_duration(ttl)).as_duration());
     let validity = Validity { ttl, until: renewed_at.plus_validity(valid_for) };
 
     // Units may have virtual IPs too.

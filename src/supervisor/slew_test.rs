@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorumd_base::Span;
-use quorumd_base::limits::{RESTART_TTL, promise_margin};
+use quorumd_base::limits::{RESTART_TTL, deadline_margin};
 use quorumd_client::{BootInstant, Client, HexId};
 use quorumd_testkit::scripted_daemon::{Reply, ScriptedDaemon};
 
@@ -19,7 +19,7 @@ fn on_hardware(slewed: Duration) -> Duration {
 
 /// Returns for how long the client trusts a lease that was just renewed for `length`.
 async fn trusted(length: Duration) -> Duration {
-    let valid_for = length - promise_margin(Span::from_duration(length)).as_duration();
+    let valid_for = length - deadline_margin(Span::from_duration(length)).as_duration();
     let body = format!(r#"{{"lease":"a1","ttl_ms":1,"valid_for_ms":{}}}"#, valid_for.as_millis());
     let daemon = ScriptedDaemon::start(move |_| Reply::json(200, &body));
     let (client, mut shortest) = (Client::new(&daemon.socket), Duration::MAX);

@@ -14,7 +14,7 @@
 
 use std::time::Duration;
 
-use quorumd_base::limits::promise_margin;
+use quorumd_base::limits::deadline_margin;
 use quorumd_base::{Span, mutant};
 use quorumd_client::{BootInstant, Hold};
 use rustix::process::Signal;
@@ -151,7 +151,7 @@ impl Validity {
     /// Returns the time between SIGTERM and SIGKILL after a takeover with `--now`, when another
     /// host may hold the lock at once: half of the daemon's margin.
     pub(super) fn time_after_loss(self) -> Duration {
-        promise_margin(Span::from_duration(self.ttl)).as_duration() / 2
+        deadline_margin(Span::from_duration(self.ttl)).as_duration() / 2
     }
 }
 

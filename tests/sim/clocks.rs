@@ -7,7 +7,7 @@ use quorumd_base::{Instant, KernelClocks, Rng, Span, WallMillis};
 use quorumd_client::BootInstant;
 use quorumd_engine::replica::{Moment, Now};
 
-/// Largest error of a clock's rate, in parts per million, fast or slow. A lease promise is
+/// Largest error of a clock's rate, in parts per million, fast or slow. A lease deadline is
 /// shortened by a sixteenth to allow for the difference of two clocks. Real clocks have a hundredth
 /// of this error.
 pub const DRIFT_PPM_MAX: u64 = 20_000;

@@ -60,9 +60,11 @@ impl ExpectedLog {
     /// Returns true if both logs have the same entries, term and vote. The commit index may differ,
     /// because it is written lazily.
     pub fn equals_except_commit(&self, other: &ExpectedLog) -> bool {
-        let promise = |expected_log: &ExpectedLog| {
+        let lease_deadline = |expected_log: &ExpectedLog| {
             (expected_log.hard_state.term, expected_log.hard_state.vote)
         };
-        promise(self) == promise(other) && self.cut == other.cut && self.entries == other.entries
+        lease_deadline(self) == lease_deadline(other)
+            && self.cut == other.cut
+            && self.entries == other.entries
     }
 }

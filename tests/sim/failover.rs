@@ -105,7 +105,8 @@ impl Cluster {
         let host = &self.nodes[node];
         let view = read(&host.process.as_ref().expect("all hosts run").view);
         let now = host.clock.instant(self.now);
-        let valid_for = view.promises.promise(lease, now).map_or(Span::ZERO, |it| it.valid_for);
+        let valid_for =
+            view.deadlines.lease_deadline(lease, now).map_or(Span::ZERO, |it| it.valid_for);
         let until = host.clock.truth(now + valid_for);
         self.oracle.holders.promised(self.now, lease, until);
         until.saturating_sub(self.now)

@@ -164,9 +164,9 @@ impl Cluster {
         let view = read(&node.process.as_ref().expect("it has just responded").view);
         let now = node.clock.instant(self.now);
         if view.machine.lease(lease).is_some_and(Lease::honours_keepalives)
-            && let Some(promise) = view.promises.promise(lease, now)
+            && let Some(lease_deadline) = view.deadlines.lease_deadline(lease, now)
         {
-            let until = node.clock.truth(now + promise.valid_for);
+            let until = node.clock.truth(now + lease_deadline.valid_for);
             self.oracle.holders.promised_further(self.now, lease, until);
         }
     }

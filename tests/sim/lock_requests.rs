@@ -143,9 +143,10 @@ impl Cluster {
         let lockers = self.workload.clients.iter().filter_map(|client| client.locker.as_ref());
         for session in lockers.filter_map(|locker| locker.session.as_ref()) {
             let (lease, lock) = (session.lease, &session.lock);
-            let promise = view.promises.promise(lease, local).filter(|it| !it.is_ending());
-            let Some(promise) = promise else { continue };
-            let until = clock.truth(local + promise.valid_for);
+            let lease_deadline =
+                view.deadlines.lease_deadline(lease, local).filter(|it| !it.is_ending());
+            let Some(lease_deadline) = lease_deadline else { continue };
+            let until = clock.truth(local + lease_deadline.valid_for);
             self.oracle.lease_ends.valid_until(lease, until);
             // A stream reports no validity while it waits.
             if session.bind != Bind::Connection || session.token.is_some() {

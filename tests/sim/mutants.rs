@@ -63,7 +63,7 @@ const RARE_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::OwnerNotChecked, Lean::Steps),
     (Mutation::OwnerOfLastClaim, Lean::Steps),
     (Mutation::OwnerReturnsLate, Lean::Steps),
-    (Mutation::PromiseFromAnswer, Lean::Leases),
+    (Mutation::DeadlineFromResponse, Lean::Leases),
     (Mutation::QueuedWriteHangs, Lean::Slow),
     (Mutation::ReadBeforeOwnCommit, Lean::Elections),
     (Mutation::ReadWaitsForRemovedVoter, Lean::Members),

@@ -199,8 +199,9 @@ impl Cluster {
         }
 
         let now = host.clock.instant(self.now);
-        if let Some(promise) = process.polls.fetch(&read(&process.view), lease, now) {
-            holder.valid_until = holder.valid_until.max(host.clock.truth(now + promise.valid_for));
+        if let Some(lease_deadline) = process.polls.fetch(&read(&process.view), lease, now) {
+            holder.valid_until =
+                holder.valid_until.max(host.clock.truth(now + lease_deadline.valid_for));
         }
         let ticket = self.unobserved_ticket(node).expect("the process runs");
         self.handle(node, Event::Keepalive { ticket, lease, deadline: now + PATIENCE });

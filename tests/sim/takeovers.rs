@@ -102,11 +102,13 @@ impl Cluster {
             let since = *known_since.entry((node, host.boot, lease.id)).or_insert(now);
             let restarts = view.machine.restarts_before(lease.id).next().is_some();
             let ttl = if restarts { lease.ttl.max(limits::RESTART_TTL) } else { lease.ttl };
-            let promise = view.promises.promise(lease.id, now).filter(|it| !it.is_ending());
+            let lease_deadline =
+                view.deadlines.lease_deadline(lease.id, now).filter(|it| !it.is_ending());
             crate::ensure!(
-                promise.is_none_or(|promise| now + promise.valid_for <= since + ttl),
+                lease_deadline
+                    .is_none_or(|lease_deadline| now + lease_deadline.valid_for <= since + ttl),
                 "takeover_stops_renewals",
-                "{lease:?} was taken over by {since}, and has {promise:?} at {now}"
+                "{lease:?} was taken over by {since}, and has {lease_deadline:?} at {now}"
             );
         }
     }

@@ -69,7 +69,7 @@ pub struct Published {
     /// Leases that were granted or that ended.
     pub leases: Vec<LeaseChange>,
     /// Leases of this node that became active, at risk or lost, according to their lease deadlines.
-    pub promises: Vec<LeaseId>,
+    pub deadlines: Vec<LeaseId>,
     /// Queues in which an entry was added, removed or changed.
     pub queues: Vec<QueueName>,
     /// True if the status (role, leader, members) changed, or a bound lease was lost.
@@ -93,7 +93,7 @@ impl Published {
     pub fn is_empty(&self) -> bool {
         self.events.is_empty()
             && self.leases.is_empty()
-            && self.promises.is_empty()
+            && self.deadlines.is_empty()
             && self.queues.is_empty()
             && !self.status
             && self.installed.is_none()

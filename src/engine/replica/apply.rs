@@ -171,7 +171,7 @@ impl Replica {
             match view.claims.take_early(id) {
                 Some((noted, sent)) if noted == request => {
                     mutant!(EarlyClaimCountsFromTurn, let sent = now);
-                    view.promises.keep(lease, sent);
+                    view.deadlines.keep(lease, sent);
                     view.claims.note_sent(id, sent);
                 }
                 // Nobody was told of the waiter, and the claim has voided its removal.
@@ -240,22 +240,22 @@ impl Replica {
 
         let Some(finished) = finished else { return };
         if let Operation::AdoptLeases { leases } = &command.operation {
-            self.promise_adopted_leases(view, leases, finished.received);
+            self.start_adopted_deadlines(view, leases, finished.received);
         }
 
         // The lease deadline counts from the request and not from now, because the leader may have
         // started the lease at any time in between.
         let received = finished.received;
-        mutant!(PromiseFromAnswer, let received = now);
+        mutant!(DeadlineFromResponse, let received = now);
         if let Some(id) = new_lease {
             let lease = view.machine.lease(id).expect("a new lease is alive after its entry");
             if lease.bind == Bind::Restart {
                 self.restart_announced(view, id, received, now);
             } else {
-                view.promises.keep(lease, received);
+                view.deadlines.keep(lease, received);
                 view.claims.note_sent(id, received);
             }
-            self.keepalives.send_earlier(view.promises.shortest_bound_ttl(), received);
+            self.keepalives.send_earlier(view.deadlines.shortest_bound_ttl(), received);
         }
 
         if let Some(ticket) = finished.ticket {
@@ -268,26 +268,26 @@ impl Replica {
         }
     }
 
-    /// Starts promises for leases of earlier boots that this boot has adopted. The entry gave them
-    /// their full time to live on every leader's clock. This node requested the entry at `since`,
-    /// so the promises count from then, as for a grant.
-    fn promise_adopted_leases(&mut self, view: &mut View, leases: &[LeaseId], since: Instant) {
+    /// Starts the deadlines of leases of earlier boots that this boot has adopted. The entry gave
+    /// them their full time to live on every leader's clock. This node requested the entry at
+    /// `since`, so the deadlines count from then, as for a grant.
+    fn start_adopted_deadlines(&mut self, view: &mut View, leases: &[LeaseId], since: Instant) {
         let own = (self.node, self.boot);
         for lease in leases.iter().filter_map(|&id| view.machine.lease(id)) {
             // The entry has skipped a lease that was taken over, even one that was adopted before.
             let is_own = lease.bind == Bind::Process && (lease.node, lease.boot) == own;
             if is_own && !lease.is_taken_over() {
-                view.promises.keep(lease, since);
-                self.published.promises.push(lease.id);
+                view.deadlines.keep(lease, since);
+                self.published.deadlines.push(lease.id);
             }
         }
-        self.keepalives.send_earlier(view.promises.shortest_bound_ttl(), since);
+        self.keepalives.send_earlier(view.deadlines.shortest_bound_ttl(), since);
     }
 }
 
 /// Returns the lease that this entry granted to its caller. Returns `None` if the outcome only
 /// repeats an earlier one under an idempotency key: that lease was granted before the retry, so a
-/// promise that counts from the retry would last too long.
+/// deadline that counts from the retry would last too long.
 fn new_lease(applied: &Applied) -> Option<LeaseId> {
     let (Outcome::Acquired { lease: id, .. } | Outcome::Granted { lease: id, .. }) =
         applied.outcome

@@ -241,7 +241,7 @@ impl Replica {
             self.raft.timeout(now);
         }
 
-        self.advance_promises(now);
+        self.advance_deadlines(now);
         for ticket in self.callers.overdue(now) {
             self.give_up(ticket, None);
         }
@@ -264,7 +264,7 @@ impl Replica {
 
         // A leader responds to its own keepalives in the first step, and the second completes them.
         self.renew_confirmed(at);
-        self.extend_promises(at);
+        self.extend_deadlines(at);
 
         // A leader that begins a transfer appends nothing more, so this precedes the requests.
         self.report_if_unfit(at);
@@ -317,7 +317,7 @@ impl Replica {
         consider(self.callers.next_deadline());
         consider(self.retries.next_deadline());
         consider(self.group_deadline());
-        consider(self.view().promises.next_deadline());
+        consider(self.view().deadlines.next_deadline());
         consider(self.snapshot_deadline());
         consider(self.save_deadline().filter(|_| !self.raft.is_retired()));
         consider(self.transfer.pings.next_deadline());
@@ -584,7 +584,7 @@ impl Replica {
         }
         self.note_support(&message);
         if let Body::AppendAccepted { matched } = message.body {
-            self.mark_promise(from, message.term, matched);
+            self.mark_acknowledged(from, message.term, matched);
         }
         if matches!(message.body, Body::HeartbeatResponse { .. }) {
             self.heartbeat_acknowledged(now, from);
@@ -598,12 +598,12 @@ impl Replica {
         self.step_or_defer(now, message);
     }
 
-    fn mark_promise(&mut self, from: NodeId, term: Term, matched: Index) {
+    fn mark_acknowledged(&mut self, from: NodeId, term: Term, matched: Index) {
         if term != self.raft.term() || self.raft.role() != Role::Leader {
             return;
         }
         if let Some(last_term) = self.raft.term_at(matched) {
-            self.known_peers().mark_promise(from, term, (last_term, matched));
+            self.known_peers().mark_acknowledged(from, term, (last_term, matched));
         }
     }
 

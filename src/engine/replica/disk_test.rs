@@ -4,13 +4,15 @@ use quorumd_base::{LeaseId, NodeId, Span};
 use quorumd_testkit::caught_by;
 
 use super::tests::cluster::{Cluster, lock, put};
-use super::{Event, PromiseState, RequestError, UnavailableReason};
+use super::{DeadlineState, Event, RequestError, UnavailableReason};
 use crate::state::{Bind, Operation, Outcome};
 
 const TTL: Span = Span::from_secs(3);
 
 fn has_deadline(cluster: &Cluster, node: NodeId, lease: LeaseId) -> bool {
-    cluster.promise(node, lease).is_some_and(|promise| promise.state != PromiseState::Lost)
+    cluster
+        .lease_deadline(node, lease)
+        .is_some_and(|lease_deadline| lease_deadline.state != DeadlineState::Lost)
 }
 
 /// Requests a lock through `node`, and returns the lease of the queue entry.

@@ -89,10 +89,10 @@ pub use leases::agents::candidate::{AgentCandidate, AgentDeparture, AgentDuty, A
 pub use leases::agents::lock::{AgentLock, LockDuty};
 pub use leases::agents::member::{AgentStep, CandidateLease};
 pub use leases::agents::steps::Kept;
+pub use leases::deadlines::{DeadlineState, LeaseDeadline, LeaseDeadlines};
 pub use leases::ends::processes::{Kinship, Objection, StepCaller};
 pub use leases::ends::proofs::{GivenUp, Inheritance, Survey, with_tombstone};
 pub use leases::guards::{Creates, Guarded, Guards, RequestEnd};
-pub use leases::promises::{Promise, PromiseState, Promises};
 pub use leases::restart::{PlannedRestart, Polls, RestartAction, RestartNotice, StopReason};
 pub use leases::step_terms::Step;
 pub use leases::steps::{Departure, Handover, StepAction, StepRequest, Steps, Worker};

@@ -11,7 +11,7 @@ use quorumd_base::{Index, Instant, Term, mutant};
 
 use super::{Action, Replica};
 use crate::raft::{Entry, HardState, LogStart, Message, PersistToken, Ready};
-use crate::storage::{Cut, LogBatch};
+use crate::storage::{LogBatch, LogCut};
 use crate::wire::PeerMessage;
 
 /// The writes to `raft.log` that the owner was given, and how far they are durable. The owner is
@@ -152,7 +152,7 @@ impl Replica {
         // After an installed snapshot, the log begins anew. `cut` is different: it trims the log
         // after the state was saved (`write_cut`).
         let begin = start.map(|LogStart { index, term, membership }| {
-            Box::new(Cut { index, term, membership: Some(membership) })
+            Box::new(LogCut { index, term, membership: Some(membership) })
         });
         let entries = if entries.is_empty() { Vec::new() } else { vec![entries] };
         let marks = self.count_write_and_take_marks();
@@ -162,7 +162,7 @@ impl Replica {
     }
 
     /// Writes a cut at once, so that an idle node frees its disk too.
-    pub(super) fn write_cut(&mut self, cut: Cut) {
+    pub(super) fn write_cut(&mut self, cut: LogCut) {
         self.write_at_once(LogBatch { cut: Some(cut), ..LogBatch::default() });
     }
 

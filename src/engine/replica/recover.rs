@@ -31,7 +31,7 @@ use super::retention::Retention;
 use super::snapshots::checkpoint::Checkpoint;
 use super::snapshots::receiver::Receiver;
 use super::snapshots::sender::Sender;
-use super::{Gate, KnownPeers, Options, Promises, Published, Replica, View};
+use super::{Gate, KnownPeers, LeaseDeadlines, Options, Published, Replica, View};
 use crate::raft::{Raft, RestoreError, Restored};
 use crate::state::{Operation, StateMachine};
 use crate::storage::RecoveredLog;
@@ -109,9 +109,9 @@ impl Replica {
         let leases = LeaseRecords::of(&machine, now);
         let mut claims = OpenClaims::default();
         claims.assume_unseen(&machine, now);
-        let (promises, released) = (Promises::default(), ReleasedLeases::default());
+        let (deadlines, released) = (LeaseDeadlines::default(), ReleasedLeases::default());
         let gate = Gate::of(&machine);
-        let view = View { machine, gate, history, promises, claims, released, removed: None };
+        let view = View { machine, gate, history, deadlines, claims, released, removed: None };
 
         let mut replica = Self {
             node,

@@ -26,7 +26,7 @@ impl Replica {
 
         // A waiter with a lease deadline would take an uncommitted release for its grant. A node
         // that has served has also applied all that it has acknowledged to its callers.
-        if !self.caught_up && self.view().promises.is_empty() {
+        if !self.caught_up && self.view().deadlines.is_empty() {
             self.show_whole_log(now);
         }
     }

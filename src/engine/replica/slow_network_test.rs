@@ -3,7 +3,7 @@
 use quorumd_base::{LeaseId, NodeId, Rng, Span, Term, limits};
 
 use super::tests::cluster::{Cluster, put};
-use super::{Event, Options, PromiseState};
+use super::{DeadlineState, Event, Options};
 use crate::state::Bind;
 
 const STEP: Span = Span::from_millis(10);
@@ -36,7 +36,7 @@ fn run(cluster: &mut Cluster, span: Span, mut before_step: impl FnMut(&mut Clust
 }
 
 fn assert_active(cluster: &Cluster, node: NodeId, lease: LeaseId) {
-    assert_eq!(cluster.promise(node, lease).map(|it| it.state), Some(PromiseState::Active));
+    assert_eq!(cluster.lease_deadline(node, lease).map(|it| it.state), Some(DeadlineState::Active));
 }
 
 /// Blocks the links about once a second for 200 ms, as TCP does after a loss.
@@ -232,7 +232,7 @@ fn election_interrupts_renewals_for_at_most_1320_ms() {
 
         let fails_at = cluster.now + SECOND + STEP.times(phase);
         let mut renew_at = cluster.now;
-        let full = cluster.promise(holder, lease).unwrap().valid_for;
+        let full = cluster.lease_deadline(holder, lease).unwrap().valid_for;
         run(&mut cluster, SECOND.times(4), |cluster| {
             if cluster.now == renew_at {
                 cluster.keepalive(holder, lease, LONG);
@@ -244,7 +244,7 @@ fn election_interrupts_renewals_for_at_most_1320_ms() {
                 cluster.settle();
                 cluster.isolate(leader);
             }
-            let age = full.less(cluster.promise(holder, lease).unwrap().valid_for);
+            let age = full.less(cluster.lease_deadline(holder, lease).unwrap().valid_for);
             assert!(age + STEP <= Span::from_millis(1_320), "phase {phase}: {age}");
         });
     }

@@ -5,7 +5,7 @@ use quorumd_base::LeaseId;
 
 use super::leases::released::ReleasedLeases;
 use super::leases::timed::claims::OpenClaims;
-use super::{Gate, Promises, Removal};
+use super::{Gate, LeaseDeadlines, Removal};
 use crate::state::StateMachine;
 use crate::watch::History;
 
@@ -19,7 +19,7 @@ pub struct View {
     /// The latest revisions, for watches.
     pub history: History,
     /// For each lease: until when its holder on this node may rely on it.
-    pub promises: Promises,
+    pub deadlines: LeaseDeadlines,
     /// For each timed lock: which daemons may have unfinished grants.
     pub(crate) claims: OpenClaims,
     /// The leases that have just ended because their queue entry was released.
@@ -34,6 +34,6 @@ impl View {
     pub fn lost_by_processes(&self) -> impl Iterator<Item = LeaseId> {
         let outlives_boot =
             |id: &LeaseId| self.machine.lease(*id).is_some_and(|it| it.process.is_some());
-        self.promises.lost().filter(outlives_boot)
+        self.deadlines.lost().filter(outlives_boot)
     }
 }

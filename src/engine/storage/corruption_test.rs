@@ -24,7 +24,9 @@ use super::format::{
     KEY_BOOT, KEY_CUT, KEY_IDENTITY, decode_boot, decode_cut, decode_identity, decode_mark,
     encode_boot, encode_cut, encode_identity, encode_mark, mark_key,
 };
-use super::{Cut, Identity, LogBatch, PeerMark, RaftStore, RecoveredLog, StateStore, StorageError};
+use super::{
+    Identity, LogBatch, LogCut, PeerMark, RaftStore, RecoveredLog, StateStore, StorageError,
+};
 use crate::raft::{Entry, HardState, Payload};
 use crate::state::{
     Acquire, Bind, Command, Condition, Holder, IdempotencyKey, Mode, NewLease, Operation,
@@ -105,7 +107,7 @@ pub(super) fn write_log(store: &mut RaftStore) {
     store.write(&appended(1, 40, 0)).unwrap();
     store.write(&appended(41, 20, 40)).unwrap();
     store.write(&appended(61, 5, 60)).unwrap();
-    let cut = Cut {
+    let cut = LogCut {
         index: Index(30),
         term: Term(3),
         membership: Some(samples::membership(&mut Rng::new(2))),
@@ -231,7 +233,7 @@ fn damaged_facts_never_panic() {
     };
     run_cases("facts", 2_000, |rng| {
         let cut =
-            Cut { index: Index(30), term: Term(3), membership: Some(samples::membership(rng)) };
+            LogCut { index: Index(30), term: Term(3), membership: Some(samples::membership(rng)) };
         let facts = [
             (KEY_IDENTITY.to_vec(), encode_identity(&identity())),
             (KEY_BOOT.to_vec(), encode_boot(Boot(7))),

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use quorumd_base::{Boot, Index, NodeId, Rng, Term};
 use quorumd_testkit::disk::Disk;
 
-use super::{Cut, Identity, LogBatch, PeerMark, RaftStore, RecoveredLog, StateStore, StorageError};
+use super::{
+    Identity, LogBatch, LogCut, PeerMark, RaftStore, RecoveredLog, StateStore, StorageError,
+};
 use crate::raft::{Entry, HardState, Payload};
 use crate::state::{Row, RowChange, RowKey};
 use crate::wire::{Genesis, samples_test as samples};
@@ -32,7 +34,7 @@ fn open(disk: &Disk) -> Result<(RaftStore, RecoveredLog), StorageError> {
 struct Model {
     genesis: Option<Genesis>,
     hard_state: HardState,
-    cut: Cut,
+    cut: LogCut,
     entries: Vec<Entry>,
     marks: BTreeMap<NodeId, PeerMark>,
 }
@@ -119,7 +121,7 @@ fn appended(entries: Vec<Entry>, term: u64, commit: u64) -> Step {
 }
 
 fn cut(index: u64, term: u64) -> Step {
-    let cut = Cut { index: Index(index), term: Term(term), membership: None };
+    let cut = LogCut { index: Index(index), term: Term(term), membership: None };
     Step::Write(LogBatch { cut: Some(cut), must_sync: true, ..LogBatch::default() })
 }
 
@@ -167,7 +169,7 @@ fn steps() -> Vec<Step> {
         Step::Write(LogBatch {
             hard_state: hard_state(4, 308),
             entries: vec![run_of(306, 5, 4, 310)],
-            cut: Some(Cut { index: Index(307), term: Term(4), membership: None }),
+            cut: Some(LogCut { index: Index(307), term: Term(4), membership: None }),
             must_sync: true,
             ..LogBatch::default()
         }),
@@ -175,7 +177,7 @@ fn steps() -> Vec<Step> {
         Step::Write(LogBatch {
             hard_state: hard_state(6, 900),
             entries: vec![run_of(901, 1, 6, 5_000)],
-            cut: Some(Cut {
+            cut: Some(LogCut {
                 index: Index(900),
                 term: Term(5),
                 membership: Some(samples::membership(rng)),
@@ -356,7 +358,7 @@ fn random_step(model: &Model, rng: &mut Rng) -> Step {
     if rng.chance(1, 6) && commit > model.cut.index.0 {
         let index = Index(rng.between(model.cut.index.0 + 1, commit));
         let term = after.entries.iter().find(|entry| entry.index == index).unwrap().term;
-        batch.cut = Some(Cut { index, term, membership: None });
+        batch.cut = Some(LogCut { index, term, membership: None });
     }
     Step::Write(batch)
 }

@@ -62,7 +62,7 @@ pub struct Identity {
 
 /// The point after which the log begins. The saved state contains all entries up to this point.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Cut {
+pub struct LogCut {
     /// The index of the last entry that was cut from the log; zero if none was.
     pub index: Index,
     /// The term of that entry.
@@ -173,7 +173,7 @@ pub(super) fn decode_boot(sealed: &[u8]) -> Result<Boot, WireError> {
 }
 
 /// Encodes a cut for `key`, which is [`KEY_CUT`] or [`KEY_INSTALLED`].
-pub(super) fn encode_cut(key: &[u8], cut: &Cut) -> Vec<u8> {
+pub(super) fn encode_cut(key: &[u8], cut: &LogCut) -> Vec<u8> {
     let mut content = cut.index.0.to_le_bytes().to_vec();
     content.extend_from_slice(&cut.term.0.to_le_bytes());
     if let Some(membership) = &cut.membership {
@@ -182,12 +182,12 @@ pub(super) fn encode_cut(key: &[u8], cut: &Cut) -> Vec<u8> {
     seal_bytes(FACT_VERSION, key, &content)
 }
 
-pub(super) fn decode_cut(key: &[u8], sealed: &[u8]) -> Result<Cut, WireError> {
+pub(super) fn decode_cut(key: &[u8], sealed: &[u8]) -> Result<LogCut, WireError> {
     let mut content = open_bytes(FACT_VERSION, key, sealed)?;
     let index = Index(number(&mut content)?);
     let term = Term(number(&mut content)?);
     let membership = if content.is_empty() { None } else { Some(decode_membership(content)?) };
-    Ok(Cut { index, term, membership })
+    Ok(LogCut { index, term, membership })
 }
 
 pub(super) fn mark_key(node: NodeId) -> Vec<u8> {

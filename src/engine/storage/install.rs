@@ -14,7 +14,7 @@ use redb::WriteTransaction;
 use super::format::{FACTS, KEY_INSTALLED, encode_cut};
 use super::row_table::{PARTS, ROWS, RowWriter};
 use super::state_rows::begin;
-use super::{Cut, StateStore, StorageError};
+use super::{LogCut, StateStore, StorageError};
 use crate::state::{RestoreError, Restorer, Row, RowKey, StateMachine};
 use crate::wire::{SnapshotChunk, SnapshotOffer, SnapshotRefusal, StoredRow, decode_row};
 
@@ -124,7 +124,7 @@ impl StateStore {
         };
         let start = &offer.start;
         let membership = Some(start.membership.clone());
-        let point = Cut { index: start.index, term: start.term, membership };
+        let point = LogCut { index: start.index, term: start.term, membership };
         let committed = self.commit_snapshot(transaction, &point);
         self.is_failed = committed.is_err();
         committed?;
@@ -136,7 +136,7 @@ impl StateStore {
     fn commit_snapshot(
         &self,
         transaction: WriteTransaction,
-        point: &Cut,
+        point: &LogCut,
     ) -> Result<(), StorageError> {
         {
             let mut facts = transaction.open_table(FACTS).map_err(|e| self.monitor.error(e))?;

@@ -9,7 +9,7 @@ use quorumd_base::{
 use quorumd_testkit::disk::Disk;
 
 use super::{
-    Cut, Identity, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check,
+    Identity, LogBatch, LogCut, RaftStore, RecoveredLog, StateStore, StorageError, check,
     finish_install,
 };
 use crate::raft::{Entry, HardState, LogStart, Payload};
@@ -79,9 +79,9 @@ fn run_of(first: u64, last: u64, term: impl Fn(u64) -> Term) -> Vec<Entry> {
         .collect()
 }
 
-fn point(index: u64) -> Cut {
+fn point(index: u64) -> LogCut {
     let membership = Some(samples::membership(&mut Rng::new(3)));
-    Cut { index: Index(index), term: term_of(index), membership }
+    LogCut { index: Index(index), term: term_of(index), membership }
 }
 
 /// Receives the state after `index` entries in several chunks, and installs it.
@@ -102,7 +102,7 @@ fn chunks(index: u64) -> Vec<SnapshotChunk> {
 
 fn offer(index: u64) -> SnapshotOffer {
     let machine = machine(index);
-    let Cut { index, term, membership } = point(index);
+    let LogCut { index, term, membership } = point(index);
     let membership = membership.expect("the point has a configuration");
     SnapshotOffer {
         term,
@@ -254,7 +254,7 @@ fn the_log_behind_an_installed_state_stays_only_when_it_holds_the_point() {
         let small = run_of(57, 60, term_of);
         let small = LogBatch { entries: vec![small], must_sync: true, ..LogBatch::default() };
         started.raft.write(&small).expect("the disks are sound");
-        let begin = Cut { index: Index(index), term: Term(term), membership: None };
+        let begin = LogCut { index: Index(index), term: Term(term), membership: None };
         let begin = Some(Box::new(begin));
         let hard_state = Some(HardState { term: Term(9), ..HardState::default() });
         let batch = LogBatch { begin, hard_state, must_sync: true, ..LogBatch::default() };
@@ -361,7 +361,7 @@ fn an_installed_state_is_the_base_of_later_saves() {
     let started = host.start().expect("the disks are sound");
     assert_eq!(started.state.installed(), None, "the end of the installation is durable");
     // After that, a log that is older than the state is refused again.
-    let older = RecoveredLog { cut: Cut::default(), entries: Vec::new(), ..started.log.clone() };
+    let older = RecoveredLog { cut: LogCut::default(), entries: Vec::new(), ..started.log.clone() };
     let meta = Meta { applied_index: Index(50), applied_term: Term(3), ..Meta::default() };
     assert!(matches!(check(&older, Some(&meta)), Err(StorageError::Mismatch { .. })));
 }

@@ -8,7 +8,7 @@ use quorumd_testkit::disk::Disk;
 use redb::StorageBackend as _;
 
 use super::corruption_test::identity;
-use super::{Cut, LogBatch, RaftStore, RecoveredLog, StorageError};
+use super::{LogBatch, LogCut, RaftStore, RecoveredLog, StorageError};
 use crate::raft::{Entry, HardState, Payload};
 
 const SECTOR_BYTES: usize = 512;
@@ -32,8 +32,8 @@ fn append(entries: Vec<Entry>) -> LogBatch {
     }
 }
 
-fn cut(index: u64) -> Option<Cut> {
-    Some(Cut { index: Index(index), term: Term(1), membership: None })
+fn cut(index: u64) -> Option<LogCut> {
+    Some(LogCut { index: Index(index), term: Term(1), membership: None })
 }
 
 /// The expected content of a log: the cut, and all entries after it.

@@ -69,7 +69,7 @@ mod row_table_test;
 mod store_test;
 
 pub use error::StorageError;
-pub use format::{Cut, Identity, PeerMark};
+pub use format::{Identity, LogCut, PeerMark};
 pub use raft_log::{LogBatch, RaftStore, RecoveredLog};
 pub use recover::{check, finish_install};
 pub use snapshot::{RowChunk, StateSnapshot};

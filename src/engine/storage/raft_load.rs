@@ -10,7 +10,7 @@ use super::format::{
 use super::journal::{FILE, Journal};
 use super::log_extent::LogExtent;
 use super::raft_log::Facts;
-use super::{Cut, RecoveredLog, StorageError};
+use super::{LogCut, RecoveredLog, StorageError};
 use crate::raft::{Entry, HardState};
 use crate::wire::{WireError, decode_entry_batch, decode_genesis, decode_hard_state};
 
@@ -96,7 +96,7 @@ pub(super) fn check_and_decode(
     let mut boot = None;
     let mut hard_state = None;
     let mut genesis = None;
-    let mut cut = Cut::default();
+    let mut cut = LogCut::default();
     let mut marks = Vec::new();
     for (key, value) in facts {
         let refused = |error| StorageError::row(FILE, "a fact", error);
@@ -121,7 +121,7 @@ pub(super) fn check_and_decode(
 }
 
 /// Checks that cut, hard state and entries do not contradict each other.
-fn check(cut: &Cut, state: &HardState, entries: &[Entry]) -> Result<(), StorageError> {
+fn check(cut: &LogCut, state: &HardState, entries: &[Entry]) -> Result<(), StorageError> {
     if let Some(first) = entries.first().filter(|first| first.index > cut.index.next()) {
         let first = first.index;
         let cut = cut.index;

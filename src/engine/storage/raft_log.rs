@@ -21,7 +21,7 @@ use super::format::{
 use super::journal::{FILE, Journal, SEGMENT_BYTES};
 use super::log_extent::LogExtent;
 use super::raft_load::{Replayed, check_and_decode, replay};
-use super::{Cut, Identity, PeerMark, StorageError};
+use super::{Identity, LogCut, PeerMark, StorageError};
 use crate::raft::{Entry, HardState, Membership, Payload};
 use crate::wire::{Genesis, encode_entry_batch, encode_genesis, encode_hard_state};
 
@@ -37,13 +37,13 @@ pub struct LogBatch {
     /// all others in the batch. If the log contains the entry at this point, with the same term,
     /// the entries after it stay. Otherwise they belong to another history, and the log loses all
     /// its entries.
-    pub begin: Option<Box<Cut>>,
+    pub begin: Option<Box<LogCut>>,
     /// The appends, in order. Each replaces all entries from its first index on. An empty one
     /// changes nothing.
     pub entries: Vec<Vec<Entry>>,
     /// The new point after which the log begins. If it is beyond the last entry, the log loses all
     /// entries, and the next append follows this point.
-    pub cut: Option<Cut>,
+    pub cut: Option<LogCut>,
     /// The marks of all peers, which replace the stored ones. Empty if they have not changed.
     pub marks: Vec<PeerMark>,
     /// True if the batch must be durable when `write` returns. Otherwise a batch that only contains
@@ -85,7 +85,7 @@ pub struct RecoveredLog {
     /// saved state.
     pub hard_state: HardState,
     /// The point after which the log begins.
-    pub cut: Cut,
+    pub cut: LogCut,
     /// The entries after the cut, consecutive.
     pub entries: Vec<Entry>,
     /// The highest boot, term and entry that each peer has acknowledged, sorted by node.

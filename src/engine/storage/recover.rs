@@ -6,7 +6,7 @@
 
 use quorumd_base::{Index, Term};
 
-use super::{Cut, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError};
+use super::{LogBatch, LogCut, RaftStore, RecoveredLog, StateStore, StorageError};
 use crate::state::Meta;
 
 /// Lets the log begin where an installed snapshot ends, if the process stopped before it had
@@ -52,7 +52,7 @@ pub fn finish_install(
     Ok(())
 }
 
-fn holds(log: &RecoveredLog, point: &Cut) -> bool {
+fn holds(log: &RecoveredLog, point: &LogCut) -> bool {
     log.entries.iter().any(|entry| (entry.index, entry.term) == (point.index, point.term))
 }
 

@@ -10,7 +10,7 @@ use quorumd_base::{Boot, Epoch, Index, NodeId, RequestId, Rng, Sequence, Term, W
 use quorumd_testkit::disk::Disk;
 
 use super::corruption_test::{appended, apply_sample_commands, entries, identity, write_log};
-use super::{Cut, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check};
+use super::{LogBatch, LogCut, RaftStore, RecoveredLog, StateStore, StorageError, check};
 use crate::state::{Command, Condition, Meta, Operation, Row, RowChange, RowKey, StateMachine};
 
 /// The number of disk images for each crash.
@@ -197,7 +197,7 @@ fn perform(log: &mut RaftStore, state: &mut StateStore, work: &Work) -> Result<(
     match work {
         Work::Append { first, count, commit } => log.write(&appended(*first, *count, *commit)),
         Work::Cut(index) => {
-            let cut = Cut { index: Index(*index), term: Term(3), membership: None };
+            let cut = LogCut { index: Index(*index), term: Term(3), membership: None };
             log.write(&LogBatch { cut: Some(cut), must_sync: true, ..LogBatch::default() })
         }
         Work::Save(changes) => state.save(changes),
@@ -280,7 +280,7 @@ fn a_full_disk_at_any_point_is_reported_and_recovered_from() {
         appended(68, 1, 67),
         appended(68, 400, 67),
         LogBatch {
-            cut: Some(Cut { index: Index(69), term: Term(3), membership: None }),
+            cut: Some(LogCut { index: Index(69), term: Term(3), membership: None }),
             ..appended(68, 5, 67)
         },
     ];

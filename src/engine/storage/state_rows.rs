@@ -16,7 +16,7 @@ use super::format::{
 };
 use super::install::Incoming;
 use super::row_table::{PARTS, ROWS, RowWriter, whole_value};
-use super::{Cut, Identity, StateSnapshot, StorageError};
+use super::{Identity, LogCut, StateSnapshot, StorageError};
 use crate::state::{Row, RowChange, RowKey};
 use crate::wire::{decode_row, encode_row, encode_row_key};
 
@@ -31,7 +31,7 @@ pub struct StateStore {
     pub(super) monitor: FileMonitor,
     /// The point after which the log must begin; `None` once a state was saved after an
     /// installation.
-    pub(super) installed: Option<Cut>,
+    pub(super) installed: Option<LogCut>,
     pub(super) is_failed: bool,
     /// The length of all keys and values in bytes.
     pub(super) row_bytes: u64,
@@ -100,7 +100,7 @@ impl StateStore {
     fn with(
         database: Database,
         monitor: FileMonitor,
-        installed: Option<Cut>,
+        installed: Option<LogCut>,
         row_bytes: u64,
     ) -> Self {
         let incoming = None;
@@ -170,7 +170,7 @@ impl StateStore {
 
     /// Returns the point after which the log must begin, if a snapshot was installed and no state
     /// was saved since.
-    pub fn installed(&self) -> Option<&Cut> {
+    pub fn installed(&self) -> Option<&LogCut> {
         self.installed.as_ref()
     }
 
@@ -274,7 +274,7 @@ fn check_identity(
 fn read_installed(
     monitor: &FileMonitor,
     transaction: &WriteTransaction,
-) -> Result<Option<Cut>, StorageError> {
+) -> Result<Option<LogCut>, StorageError> {
     let facts = transaction.open_table(FACTS).map_err(|e| monitor.error(e))?;
     let value = facts.get(KEY_INSTALLED).map_err(|e| monitor.error(e))?;
     let decoded = value.map(|value| decode_cut(KEY_INSTALLED, value.value()));

@@ -4,7 +4,7 @@
 use quorumd_base::{Boot, Index, NodeId, Revision, Rng, Term};
 use quorumd_testkit::disk::Disk;
 
-use super::{Cut, Identity, LogBatch, RaftStore, RecoveredLog, StateStore, StorageError, check};
+use super::{Identity, LogBatch, LogCut, RaftStore, RecoveredLog, StateStore, StorageError, check};
 use crate::raft::{Entry, HardState, Payload};
 use crate::state::{Meta, Row, RowChange, RowKey};
 use crate::wire::samples_test as samples;
@@ -245,7 +245,7 @@ fn recovered(cut: u64, cut_term: u64, count: u64) -> RecoveredLog {
         boot: Boot(1),
         genesis: None,
         hard_state: HardState { term: Term(1), vote: None, commit: Index(cut) },
-        cut: Cut { index: Index(cut), term: Term(cut_term), membership: None },
+        cut: LogCut { index: Index(cut), term: Term(cut_term), membership: None },
         entries: entries(cut + 1, count, 1),
         marks: Vec::new(),
     }

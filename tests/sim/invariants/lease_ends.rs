@@ -62,7 +62,7 @@ impl LeaseEnds {
         let slowest = |micros: u64| micros * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX);
         let counted = |id: LeaseId| {
             let ttl = machine.lease(id).expect("it exists").ttl;
-            let margin = limits::promise_margin(ttl).as_micros();
+            let margin = limits::deadline_margin(ttl).as_micros();
             let reported = self.valid_until.get(&id).map_or(0, |until| until + 2 * margin);
             let renewed = self.renewed[&id] + slowest(ttl.as_micros());
             reported.max(renewed).max(leads_since + slowest(leaderless.min(ttl.as_micros() / 3)))

@@ -193,8 +193,9 @@ impl Cluster {
         let view = read(&self.nodes[node].process.as_ref().expect("it has responded").view);
         let now = self.nodes[node].clock.instant(self.now);
         let lease = self.supervisors.hosts[&node].client.lease;
-        let promise = lease.and_then(|lease| view.promises.promise(lease, now));
-        let valid_for = promise.map_or(Duration::ZERO, |promise| promise.valid_for.as_duration());
+        let lease_deadline = lease.and_then(|lease| view.deadlines.lease_deadline(lease, now));
+        let valid_for = lease_deadline
+            .map_or(Duration::ZERO, |lease_deadline| lease_deadline.valid_for.as_duration());
         self.boottime(node).plus_validity(valid_for)
     }
 

@@ -48,7 +48,7 @@ impl Host {
     }
 
     fn reported(&self) -> Span {
-        self.cluster.promise(self.node, self.lease).map_or(Span::ZERO, |it| it.valid_for)
+        self.cluster.lease_deadline(self.node, self.lease).map_or(Span::ZERO, |it| it.valid_for)
     }
 
     fn announce(&mut self) {

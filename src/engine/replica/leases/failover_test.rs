@@ -132,7 +132,7 @@ fn announced_restart_prolongs_only_the_short_leases_of_its_node() {
     let announcement = cluster.announcement(leader).unwrap();
     cluster.submit(leader, announcement, TTL);
     cluster.settle();
-    assert_eq!(cluster.promise(leader, own).unwrap().valid_for, Span::from_millis(9_375));
+    assert_eq!(cluster.lease_deadline(leader, own).unwrap().valid_for, Span::from_millis(9_375));
     cluster.isolate(leader);
     assert_ends_after(&mut cluster, other, TTL);
     assert_eq!(cluster.replicas[&WITNESS].view().machine.restarts_before(long).count(), 0);

@@ -49,7 +49,7 @@ impl Creates {
             // A retry under an idempotency key may name a lease of another node or boot. Its first
             // caller may rely on it, and this node has no lease deadline for it.
             (Self::Lease, Outcome::Acquired { lease, .. } | Outcome::Granted { lease, .. }) => {
-                let has_deadline = view.promises.promise(*lease, Instant::ZERO).is_some();
+                let has_deadline = view.deadlines.lease_deadline(*lease, Instant::ZERO).is_some();
                 has_deadline.then_some(Guarded::Lease(*lease))
             }
             // An entry that holds at once ends with its lease. The request may be a repeated one,

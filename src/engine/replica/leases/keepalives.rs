@@ -17,7 +17,7 @@ use quorumd_base::{Boot, Index, Instant, LeaseId, Span, limits, mutant};
 
 use crate::replica::requests::callers::Callers;
 use crate::replica::requests::first_number;
-use crate::replica::{Promises, Ticket};
+use crate::replica::{LeaseDeadlines, Ticket};
 use crate::state::Lease;
 use crate::wire::{KeepaliveAnswer, KeepaliveRequest};
 
@@ -212,7 +212,7 @@ impl Keepalives {
     /// Returns the next keepalive to send, if one is due at `now`.
     pub(crate) fn take_due(
         &mut self,
-        promises: &Promises,
+        deadlines: &LeaseDeadlines,
         state: SenderState,
         now: Instant,
     ) -> Option<KeepaliveRequest> {
@@ -221,7 +221,7 @@ impl Keepalives {
         if let Some(lease) = self.host
             && self.is_host_due(now)
         {
-            self.host_due = Some(now + Self::interval(promises.shortest_bound_ttl()));
+            self.host_due = Some(now + Self::interval(deadlines.shortest_bound_ttl()));
             if !self.behind.contains_key(&lease) {
                 host = Some(lease);
             }
@@ -229,7 +229,7 @@ impl Keepalives {
 
         // A lease that waits for an entry, or is lost, must be able to expire.
         let must_wait = |&mut (_, lease): &mut (Ticket, LeaseId)| {
-            self.behind.contains_key(&lease) || promises.is_lost(lease)
+            self.behind.contains_key(&lease) || deadlines.is_lost(lease)
         };
         self.held_back.extend(self.queued.extract_if(.., must_wait));
 
@@ -247,7 +247,7 @@ impl Keepalives {
             Some(_) => {
                 let taken_over = self.taken_over.iter().filter(|&(_, &parent)| parent == host);
                 let taken_over = taken_over.map(|(&lease, _)| lease);
-                let stopped = BTreeSet::from_iter(promises.lost().chain(taken_over));
+                let stopped = BTreeSet::from_iter(deadlines.lost().chain(taken_over));
                 self.behind.keys().copied().chain(stopped).collect()
             }
             None => Vec::new(),
@@ -371,7 +371,7 @@ mod tests {
     use super::{KeepaliveResult, Keepalives, Renewal, SenderState};
     use crate::replica::requests::callers::Callers;
     use crate::replica::tests::cluster::lease_record;
-    use crate::replica::{Promises, Ticket};
+    use crate::replica::{LeaseDeadlines, Ticket};
     use crate::state::Bind;
     use crate::wire::KeepaliveAnswer;
 
@@ -382,21 +382,21 @@ mod tests {
         Instant::ZERO + Span::from_millis(millis)
     }
 
-    fn with_child(ttl: u64) -> Promises {
-        let mut promises = Promises::default();
-        promises.keep(&lease_record(2, Span::from_millis(ttl), Bind::Connection, Some(1)), at(0));
-        promises
+    fn with_child(ttl: u64) -> LeaseDeadlines {
+        let mut deadlines = LeaseDeadlines::default();
+        deadlines.keep(&lease_record(2, Span::from_millis(ttl), Bind::Connection, Some(1)), at(0));
+        deadlines
     }
 
     #[test]
     fn one_keepalive_renews_the_host_lease_and_all_callers_leases() {
-        let (mut keepalives, promises) = (Keepalives::default(), with_child(10_000));
+        let (mut keepalives, deadlines) = (Keepalives::default(), with_child(10_000));
         keepalives.set_host(Some(HOST), at(0));
         keepalives.queue(Ticket(10), LeaseId(7));
         keepalives.queue(Ticket(11), LeaseId(7));
-        let request = keepalives.take_due(&promises, STATE, at(0)).expect("both are due");
+        let request = keepalives.take_due(&deadlines, STATE, at(0)).expect("both are due");
         assert_eq!(request.leases, vec![HOST, LeaseId(7)]);
-        assert_eq!(keepalives.take_due(&promises, STATE, at(999)), None);
+        assert_eq!(keepalives.take_due(&deadlines, STATE, at(999)), None);
         assert_eq!(keepalives.next_deadline(), Some(at(1_000)));
 
         let (context, gone) = (request.context, vec![LeaseId(7)]);
@@ -414,29 +414,29 @@ mod tests {
 
     #[test]
     fn a_lease_is_neither_extended_nor_renewed_until_its_entry_is_applied() {
-        let (mut keepalives, promises) = (Keepalives::default(), with_child(10_000));
+        let (mut keepalives, deadlines) = (Keepalives::default(), with_child(10_000));
         keepalives.set_host(Some(HOST), at(0));
         keepalives.queue(Ticket(10), LeaseId(7));
-        let context = keepalives.take_due(&promises, STATE, at(0)).expect("both are due").context;
+        let context = keepalives.take_due(&deadlines, STATE, at(0)).expect("both are due").context;
         let unapplied = vec![(LeaseId(2), Index(5)), (LeaseId(7), Index(5))];
         keepalives.handle_response(&KeepaliveAnswer { context, unapplied, ..Default::default() });
         let renewals = keepalives.take_renewals(Index(4));
         assert!(renewals.len() == 1 && renewals[0].except.contains(&LeaseId(2)), "{renewals:?}");
 
         keepalives.queue(Ticket(11), LeaseId(7));
-        let request = keepalives.take_due(&promises, STATE, at(1_000)).expect("the host is due");
+        let request = keepalives.take_due(&deadlines, STATE, at(1_000)).expect("the host is due");
         assert!(request.leases == [HOST] && request.except.contains(&LeaseId(2)), "{request:?}");
 
         let renewals = keepalives.take_renewals(Index(5));
         assert_eq!((renewals[0].lease, &renewals[1].callers[..]), (LeaseId(2), &[Ticket(10)][..]));
-        let request = keepalives.take_due(&promises, STATE, at(2_000)).expect("both are due");
+        let request = keepalives.take_due(&deadlines, STATE, at(2_000)).expect("both are due");
         assert_eq!((request.leases, request.except), (vec![HOST, LeaseId(7)], vec![]));
     }
 
     #[test]
     fn keepalives_fall_in_step_with_heartbeats_and_are_never_late() {
         for (ttl, start) in [(3_000, 10), (3_000, 150), (3_000, 290), (8_000, 77), (20_000, 200)] {
-            let (mut keepalives, promises) = (Keepalives::default(), with_child(ttl));
+            let (mut keepalives, deadlines) = (Keepalives::default(), with_child(ttl));
             keepalives.set_host(Some(HOST), at(start));
             let mut sent = Vec::new();
             for now in start..60_000 {
@@ -447,7 +447,7 @@ mod tests {
                 } else if !is_timer {
                     continue;
                 }
-                sent.extend(keepalives.take_due(&promises, STATE, at(now)).map(|_| now));
+                sent.extend(keepalives.take_due(&deadlines, STATE, at(now)).map(|_| now));
             }
             assert!(sent.windows(2).all(|pair| pair[1] - pair[0] <= ttl / 10 + 1), "{sent:?}");
             assert!(sent[20..].iter().all(|now| now % 300 == 0), "{sent:?}");
@@ -460,12 +460,13 @@ mod tests {
         callers.add(Ticket(10), at(60_000));
         keepalives.queue(Ticket(10), LeaseId(7));
         keepalives.queue(Ticket(11), LeaseId(8));
-        let lost =
-            keepalives.take_due(&Promises::default(), STATE, at(0)).expect("two callers wait");
+        let lost = keepalives
+            .take_due(&LeaseDeadlines::default(), STATE, at(0))
+            .expect("two callers wait");
         keepalives.resend(at(50), &callers);
         keepalives.restart(at(50));
         let again = keepalives
-            .take_due(&Promises::default(), STATE, at(50))
+            .take_due(&LeaseDeadlines::default(), STATE, at(50))
             .expect("one caller still waits");
         assert_eq!((lost.leases.len(), again.leases), (2, vec![LeaseId(7)]));
         assert!(again.context > lost.context, "a late answer to the first must not count");

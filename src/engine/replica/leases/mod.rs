@@ -3,7 +3,7 @@
 //! | on | file | decides |
 //! |---|---|---|
 //! | the holder's node | `keepalives.rs` | what is renewed, and when a renewal counts |
-//! | the holder's node | `promises.rs` | for how long a holder may rely on its lease |
+//! | the holder's node | `deadlines.rs` | for how long a holder may rely on its lease |
 //! | the holder's node | `waiter.rs` | what a waiter or lock holder is told |
 //! | the holder's node | `guards.rs` | what is released when a request ends |
 //! | the holder's node | `steps.rs`, `step_terms.rs` | when `/v1/lead` grants a step |
@@ -22,6 +22,7 @@ mod age_pages_test;
 pub(super) mod agents;
 #[cfg(test)]
 mod announcement_test;
+pub(super) mod deadlines;
 pub(super) mod elections;
 pub(super) mod ends;
 pub(super) mod entries;
@@ -33,7 +34,6 @@ pub(super) mod keepalives;
 mod latency;
 #[cfg(test)]
 mod model_test;
-pub(super) mod promises;
 pub(super) mod released;
 pub(super) mod renewal_times;
 pub(super) mod restart;
@@ -64,7 +64,7 @@ use crate::replica::leases::keepalives::{Renewal, SenderState};
 use crate::replica::leases::latency::RenewalLatency;
 use crate::replica::leases::renewal_times::RenewalTimes;
 use crate::replica::requests::admission::ReceivedKeepalive;
-use crate::replica::{PromiseState, Replica, RequestError, Ticket, UnavailableReason, View};
+use crate::replica::{DeadlineState, Replica, RequestError, Ticket, UnavailableReason, View};
 use crate::state::{
     Applied, Bind, Lease, LeaseChange, LeaseKind, Operation, Outcome, QueueName, Refusal,
     StateMachine, parse_queue_key,
@@ -134,8 +134,8 @@ impl Replica {
                 LeaseChange::Began(id) => {
                     let Some(lease) = view.machine.lease(id) else { continue };
                     self.leases.times.begin(lease, now);
-                    if view.promises.end_if_shortened(lease) {
-                        self.published.promises.push(id);
+                    if view.deadlines.end_if_shortened(lease) {
+                        self.published.deadlines.push(id);
                     }
                     if let Some(expiry) = &mut self.expiry {
                         expiry.schedule(id, now + lease.ttl);
@@ -149,7 +149,7 @@ impl Replica {
                 LeaseChange::Ended(id) => {
                     let timed = self.leases.times.get(id).copied();
                     if timed.is_some_and(|timed| timed.bind == Bind::Restart) {
-                        self.revoke_run_out(view, view.promises.lost());
+                        self.revoke_run_out(view, view.deadlines.lost());
                         if let Some(expiry) = &mut self.expiry {
                             expiry.restart_ended(&self.leases.times, id);
                         }
@@ -163,8 +163,8 @@ impl Replica {
                         expiry.end(id);
                     }
 
-                    if view.promises.end(id) {
-                        self.published.promises.push(id);
+                    if view.deadlines.end(id) {
+                        self.published.deadlines.push(id);
                     }
                     if self.keepalives.host() == Some(id) {
                         self.keepalives.set_host(None, now);
@@ -177,7 +177,7 @@ impl Replica {
             self.leases.entries.note(lease.id, lease.parent, index, Effect::Changed);
             self.keepalives.lease_changed(lease);
             if lease.is_taken_over() {
-                self.published.promises.push(lease.id);
+                self.published.deadlines.push(lease.id);
             }
         }
         self.published.leases.extend(applied.leases.iter().copied());
@@ -197,9 +197,10 @@ impl Replica {
     pub(super) fn queue_keepalive(&mut self, ticket: Ticket, lease: LeaseId, now: Instant) {
         let is_refused = {
             let view = self.view();
-            let promise = view.promises.promise(lease, now);
+            let lease_deadline = view.deadlines.lease_deadline(lease, now);
             view.machine.lease(lease).is_some_and(|lease| lease.bind != Bind::None)
-                && promise.is_none_or(|promise| promise.state == PromiseState::Lost)
+                && lease_deadline
+                    .is_none_or(|lease_deadline| lease_deadline.state == DeadlineState::Lost)
         };
         let unblocked = self.view().gate.check_not_blocked();
         let is_taken_over = self.view().machine.lease(lease).is_some_and(Lease::is_taken_over);
@@ -239,7 +240,7 @@ impl Replica {
             SenderState::Applied(applied)
         };
 
-        let Some(request) = self.keepalives.take_due(&view.promises, state, now) else { return };
+        let Some(request) = self.keepalives.take_due(&view.deadlines, state, now) else { return };
         drop(view);
         if leader == self.node {
             self.receive_keepalive(leader, request, now);
@@ -330,25 +331,25 @@ impl Replica {
 
     /// Extends the lease deadlines for the renewals whose entries this node has applied, and
     /// responds to their callers.
-    pub(super) fn extend_promises(&mut self, now: Instant) {
+    pub(super) fn extend_deadlines(&mut self, now: Instant) {
         let applied = self.view().machine.applied_index();
         let renewals = self.keepalives.take_renewals(applied);
         if renewals.is_empty() {
             return;
         }
         // A lease whose deadline has passed must be marked as lost before a renewal can revive it.
-        self.advance_promises(now);
+        self.advance_deadlines(now);
         let shared = self.shared_view();
         let mut view = write_lock(&shared);
         self.revoke_renewed_too_late(&view, &renewals);
 
-        let View { machine, promises, .. } = &mut *view;
+        let View { machine, deadlines, .. } = &mut *view;
         for renewal in renewals {
-            mutant!(PromiseFromAnswer, let renewal = Renewal { sent: now, ..renewal });
+            mutant!(DeadlineFromResponse, let renewal = Renewal { sent: now, ..renewal });
             let outcome = match machine.lease(renewal.lease) {
                 Some(lease) if lease.is_taken_over() => Err(TAKEN_OVER),
                 Some(lease) => {
-                    self.published.promises.extend(promises.renew(lease, &renewal));
+                    self.published.deadlines.extend(deadlines.renew(lease, &renewal));
                     Ok(Outcome::Done { revision: machine.revision() })
                 }
                 None => Ok(Refusal::LeaseNotFound { lease: renewal.lease }.into()),
@@ -360,18 +361,18 @@ impl Replica {
     }
 
     /// Updates the state of all lease deadlines to `now`.
-    pub(super) fn advance_promises(&mut self, now: Instant) {
+    pub(super) fn advance_deadlines(&mut self, now: Instant) {
         // The view is locked for writing only if a lease deadline changes, because the lock blocks
         // readers.
-        if self.view().promises.next_deadline().is_none_or(|due| due > now) {
+        if self.view().deadlines.next_deadline().is_none_or(|due| due > now) {
             return;
         }
         let shared = self.shared_view();
         let mut view = write_lock(&shared);
-        let changed = view.promises.advance(now);
+        let changed = view.deadlines.advance(now);
         self.revoke_run_out(&view, changed.iter().copied());
-        self.published.status |= changed.iter().any(|&lease| view.promises.has_run_out(lease));
-        self.published.promises.extend(changed);
+        self.published.status |= changed.iter().any(|&lease| view.deadlines.has_run_out(lease));
+        self.published.deadlines.extend(changed);
     }
 
     /// Revokes those of `leases` that are lost, and on which nobody can rely any more, if they
@@ -392,8 +393,8 @@ impl Replica {
         for renewal in renewals {
             if self.keepalives.host() == Some(renewal.lease) {
                 let left_out = BTreeSet::from_iter(&renewal.except);
-                renewed.extend(view.promises.lost().filter(|child| !left_out.contains(child)));
-            } else if view.promises.is_lost(renewal.lease) {
+                renewed.extend(view.deadlines.lost().filter(|child| !left_out.contains(child)));
+            } else if view.deadlines.is_lost(renewal.lease) {
                 renewed.insert(renewal.lease);
             }
         }
@@ -404,8 +405,9 @@ impl Replica {
     fn revoke_unused(&mut self, view: &View, mut leases: Vec<LeaseId>) {
         // An earlier boot may have told the holder that the lease outlasts an announced restart.
         let is_over = |&lease: &LeaseId| {
-            mutant!(LostLeaseIgnoresRestart, return view.promises.has_run_out(lease));
-            view.promises.has_run_out(lease) && view.machine.restarts_before(lease).next().is_none()
+            mutant!(LostLeaseIgnoresRestart, return view.deadlines.has_run_out(lease));
+            view.deadlines.has_run_out(lease)
+                && view.machine.restarts_before(lease).next().is_none()
         };
         leases.retain(is_over);
 
@@ -417,8 +419,8 @@ impl Replica {
 
     /// Never renews a bound lease again.
     pub(super) fn abandon_lease(&mut self, lease: LeaseId) {
-        if write_lock(&self.view).promises.abandon(lease) {
-            self.published.promises.push(lease);
+        if write_lock(&self.view).deadlines.abandon(lease) {
+            self.published.deadlines.push(lease);
             self.published.status = true;
         }
     }

@@ -27,7 +27,7 @@ use super::entries::{Effect, LeaseEntries};
 use super::expiry::ExpiryTable;
 use super::keepalives::{Keepalives, SenderState};
 use super::renewal_times::{RenewalTimes, ReportedTimes};
-use crate::replica::{PromiseState, Promises, Ticket};
+use crate::replica::{DeadlineState, LeaseDeadlines, Ticket};
 use crate::state::{
     Acquire, Bind, Command, Holder, LeaseChange, Mode, NewLease, Operation, Owner, QueueKind,
     QueueName, Sidecar, StateMachine, WaitPolicy,
@@ -347,7 +347,7 @@ struct Node {
     last_led: Instant,
     times: RenewalTimes,
     entries: LeaseEntries,
-    promises: Promises,
+    deadlines: LeaseDeadlines,
     keepalives: Keepalives,
     /// This boot's entries that it has not applied, each with the time of its request.
     requested: BTreeMap<usize, Instant>,
@@ -396,7 +396,7 @@ impl Node {
                     if let Some(expiry) = &mut self.expiry {
                         expiry.end(id);
                     }
-                    self.promises.end(id);
+                    self.deadlines.end(id);
                     if self.keepalives.host() == Some(id) {
                         self.keepalives.set_host(None, now);
                     }
@@ -416,11 +416,11 @@ impl Node {
     fn apply_own(&mut self, entry: &Entry, since: Instant, now: Instant) {
         let Some(lease) = entry.lease.and_then(|id| entry.machine.lease(id)) else { return };
         if entry.request != Some(Request::AnnounceRestart) {
-            self.promises.keep(lease, since);
+            self.deadlines.keep(lease, since);
         } else if lease.waits_for_restart() && self.valid_until(lease.id, now).is_some() {
-            self.promises.prolong(lease.id, since, limits::RESTART_TTL);
+            self.deadlines.prolong(lease.id, since, limits::RESTART_TTL);
         }
-        self.keepalives.send_earlier(self.promises.shortest_bound_ttl(), since);
+        self.keepalives.send_earlier(self.deadlines.shortest_bound_ttl(), since);
     }
 
     /// Follows `Replica::renew_confirmed`.
@@ -437,8 +437,8 @@ impl Node {
     }
 
     fn valid_until(&self, lease: LeaseId, now: Instant) -> Option<Instant> {
-        let promise = self.promises.promise(lease, now)?;
-        (promise.state != PromiseState::Lost).then_some(now + promise.valid_for)
+        let lease_deadline = self.deadlines.lease_deadline(lease, now)?;
+        (lease_deadline.state != DeadlineState::Lost).then_some(now + lease_deadline.valid_for)
     }
 
     fn renewed(&self, lease: Option<LeaseId>) -> Option<Instant> {
@@ -706,7 +706,7 @@ impl LeaseModel {
             Step::Script(Event::Restart(node)) => self.restart(world, node),
             Step::Script(Event::Abandon) => {
                 let lease = world.last().lease?;
-                world.nodes[HOLDER].promises.abandon(lease);
+                world.nodes[HOLDER].deadlines.abandon(lease);
             }
             Step::Script(Event::HolderKeepalive) => {
                 let lease = world.last().lease?;
@@ -724,12 +724,12 @@ impl LeaseModel {
     fn report(&self, world: &mut World) {
         let Some(lease) = world.last().lease else { return };
         let now = world.now(HOLDER);
-        if world.nodes[HOLDER].promises.next_deadline().is_some_and(|due| due <= now) {
-            world.nodes[HOLDER].promises.advance(now);
+        if world.nodes[HOLDER].deadlines.next_deadline().is_some_and(|due| due <= now) {
+            world.nodes[HOLDER].deadlines.advance(now);
         }
         if let Some(mut end) = world.nodes[HOLDER].valid_until(lease, now) {
             if self.lacks(Removed::Margin) {
-                end += limits::promise_margin(TTL);
+                end += limits::deadline_margin(TTL);
             }
             let end = world.clocks[HOLDER].reaches(end);
             if end > world.observer.valid_until {
@@ -738,7 +738,7 @@ impl LeaseModel {
             world.note(Fact::LostLeaseExtended, world.observer.is_reported_lost);
         } else if self.scenario.bind != Bind::None
             && !world.observer.is_reported_lost
-            && world.nodes[HOLDER].promises.promise(lease, now).is_some()
+            && world.nodes[HOLDER].deadlines.lease_deadline(lease, now).is_some()
         {
             world.observer.is_reported_lost = true;
             world.note(Fact::ReportedLost, true);
@@ -809,7 +809,7 @@ impl LeaseModel {
         if entry.changes.iter().any(|change| matches!(change, LeaseChange::Began(_))) {
             world.observer.counts_from = world.time;
         }
-        self.extend_promises(world, node);
+        self.extend_deadlines(world, node);
     }
 
     /// Follows `Replica::route_keepalives`.
@@ -830,7 +830,7 @@ impl LeaseModel {
                 node.keepalives.queue(Ticket(1), lease);
             }
         }
-        let request = node.keepalives.take_due(&node.promises, state, now)?;
+        let request = node.keepalives.take_due(&node.deadlines, state, now)?;
         if from == HOLDER {
             world.budget.keepalives -= 1;
             let last_entry = world.observer.last_entry;
@@ -946,11 +946,11 @@ impl LeaseModel {
             // The ages do not grow while they travel.
             observer.counts_from = world.time.min(observer.counts_from + world.time.less(sent));
         }
-        self.extend_promises(world, to);
+        self.extend_deadlines(world, to);
     }
 
-    /// Follows `Replica::extend_promises`.
-    fn extend_promises(&self, world: &mut World, at: usize) {
+    /// Follows `Replica::extend_deadlines`.
+    fn extend_deadlines(&self, world: &mut World, at: usize) {
         let (now, applied) = (world.now(at), world.nodes[at].applied);
         let entry = Arc::clone(&world.log[applied]);
         for mut renewal in world.nodes[at].keepalives.take_renewals(Index(applied as u64)) {
@@ -963,9 +963,9 @@ impl LeaseModel {
                 renewal.sent = now;
             }
             let node = &mut *world.nodes[at];
-            node.promises.advance(now);
+            node.deadlines.advance(now);
             let before = node.valid_until(lease, now);
-            node.promises.renew(renewed, &renewal);
+            node.deadlines.renew(renewed, &renewal);
             if node.valid_until(lease, now) > before {
                 world.note(Fact::Extended, true);
                 world.note(Fact::ExtendedWithoutEntry, applied < needed);

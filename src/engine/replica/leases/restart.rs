@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, limits, mutant};
 
-use crate::replica::{Moment, Promise, PromiseState, Replica, View};
+use crate::replica::{DeadlineState, LeaseDeadline, Moment, Replica, View};
 use crate::state::{Bind, Lease, LeaseKind, NewLease, Operation, Owner, Sidecar};
 
 /// What a daemon does before it stops.
@@ -184,7 +184,7 @@ impl PlannedRestart {
     /// Returns true if each holder that polls knows the deadline of a recent announcement.
     fn are_holders_informed(&self, view: &View, polls: &Polls, now: Instant) -> bool {
         mutant!(RestartIgnoresHolders, return true);
-        let extension = limits::RESTART_TTL.less(limits::promise_margin(limits::RESTART_TTL));
+        let extension = limits::RESTART_TTL.less(limits::deadline_margin(limits::RESTART_TTL));
 
         view.short_leases(self.node, now).all(|lease| {
             polls.time_left(lease.id, now).is_none_or(|left| left + recent_for(lease) >= extension)
@@ -216,17 +216,17 @@ pub struct Polls {
 
 impl Polls {
     /// Returns the deadline of a lease, and records that its holder knows it.
-    pub fn fetch(&mut self, view: &View, lease: LeaseId, now: Instant) -> Option<Promise> {
+    pub fn fetch(&mut self, view: &View, lease: LeaseId, now: Instant) -> Option<LeaseDeadline> {
         if now >= self.prune_at {
             self.deadlines.retain(|_, deadline| *deadline > now);
             self.prune_at = now + limits::RESTART_TTL;
         }
 
-        let promise = view.promises.promise(lease, now)?;
+        let lease_deadline = view.deadlines.lease_deadline(lease, now)?;
         if view.machine.lease(lease).is_some_and(Lease::waits_for_restart) {
-            self.deadlines.insert(lease, now + promise.valid_for);
+            self.deadlines.insert(lease, now + lease_deadline.valid_for);
         }
-        Some(promise)
+        Some(lease_deadline)
     }
 
     /// Returns for how long the holder relies on its last poll, if it still does.
@@ -268,7 +268,9 @@ impl View {
     /// lease only if this daemon has stopped before the lease is lost.
     pub fn restart_notice_can_wait(&self, node: NodeId, now: Instant) -> bool {
         let is_active = |lease: &Lease| {
-            self.promises.promise(lease.id, now).is_some_and(|it| it.state == PromiseState::Active)
+            self.deadlines
+                .lease_deadline(lease.id, now)
+                .is_some_and(|it| it.state == DeadlineState::Active)
         };
         let mut leases = self.short_leases(node, now).peekable();
         leases.peek().is_some() && leases.all(is_active)
@@ -277,7 +279,9 @@ impl View {
     /// Returns true if somebody on this host relies on a lease that the next boot can renew.
     pub fn awaits_next_boot(&self, now: Instant) -> bool {
         let is_valid = |lease: &Lease| {
-            self.promises.promise(lease.id, now).is_some_and(|it| it.state != PromiseState::Lost)
+            self.deadlines
+                .lease_deadline(lease.id, now)
+                .is_some_and(|it| it.state != DeadlineState::Lost)
         };
         self.machine
             .leases()
@@ -289,9 +293,11 @@ impl View {
     fn leases_in_use(&self, node: NodeId, now: Instant) -> impl Iterator<Item = &Lease> {
         self.machine.leases().filter(move |lease| {
             // A candidate relies on its steps. Any deadline shows that it has called this boot.
-            let is_used = self.promises.promise(lease.id, now).is_some_and(|promise| {
-                promise.state != PromiseState::Lost || lease.kind() == LeaseKind::Candidate
-            });
+            let is_used =
+                self.deadlines.lease_deadline(lease.id, now).is_some_and(|lease_deadline| {
+                    lease_deadline.state != DeadlineState::Lost
+                        || lease.kind() == LeaseKind::Candidate
+                });
             is_used && lease.node == node && lease.waits_for_restart() && !lease.is_taken_over()
         })
     }
@@ -322,8 +328,8 @@ impl Replica {
         let covered = view.short_leases(self.node, now).filter(|lease| announcement.covers(lease));
         let leases: Vec<LeaseId> = covered.map(|lease| lease.id).collect();
         for &lease in &leases {
-            view.promises.prolong(lease, since, limits::RESTART_TTL);
+            view.deadlines.prolong(lease, since, limits::RESTART_TTL);
         }
-        self.published.promises.extend(leases);
+        self.published.deadlines.extend(leases);
     }
 }

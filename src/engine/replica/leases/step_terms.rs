@@ -5,7 +5,7 @@
 
 use quorumd_base::{Span, limits};
 
-use super::promises::{on_slowest_clock, ttl_covering};
+use super::deadlines::{on_slowest_clock, ttl_covering};
 
 /// By default, the time that a leader has between the end of a step and the grant of the next one.
 const TIME_BETWEEN_STEPS: Span = Span::from_secs(3);

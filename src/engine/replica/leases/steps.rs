@@ -20,9 +20,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorumd_base::{Boot, Feature, Instant, LeaseId, NodeId, Span, Token, limits, mutant};
 
+use super::deadlines::{on_own_clock, on_slowest_clock, reliable_part};
 use super::ends::processes::{Objection, StepCaller, StepProcesses};
 use super::ends::{End, GrantEnds};
-use super::promises::{on_own_clock, on_slowest_clock, reliable_part};
 use super::step_terms::Step;
 use crate::replica::View;
 use crate::state::{
@@ -123,7 +123,7 @@ impl StepRequest {
         }
 
         // An earlier renewal might cover the step, but would hide a takeover.
-        let deadline = view.promises.deadline_if_renewed_since(lease.id, self.arrived);
+        let deadline = view.deadlines.deadline_if_renewed_since(lease.id, self.arrived);
         if machine.is_waiting(queue, token) {
             return match deadline {
                 Some(_) => StepAction::Refuse(lease.id, token),

@@ -372,7 +372,7 @@ fn a_lease_that_another_member_shortens_loses_its_long_deadline() {
     let mut host = Host::new();
     let token = host.request("a", 60).unwrap();
     let (lease, ttl) = (host.lease("a"), Span::from_secs(2));
-    assert!(host.cluster.promise(host.node, lease).unwrap().valid_for > ttl);
+    assert!(host.cluster.lease_deadline(host.node, lease).unwrap().valid_for > ttl);
 
     let generation =
         host.cluster.replicas[&host.node].view().machine.lease(lease).unwrap().generation;
@@ -383,8 +383,8 @@ fn a_lease_that_another_member_shortens_loses_its_long_deadline() {
     host.pass(1);
 
     assert_eq!(host.lease_ttl("a"), ttl);
-    assert_eq!(host.cluster.promise(host.node, lease), None);
-    assert!(host.cluster.promise(other, lease).unwrap().valid_for < ttl);
+    assert_eq!(host.cluster.lease_deadline(host.node, lease), None);
+    assert!(host.cluster.lease_deadline(other, lease).unwrap().valid_for < ttl);
 }
 
 #[test]

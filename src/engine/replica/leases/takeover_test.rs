@@ -4,7 +4,7 @@ use quorumd_base::{LeaseId, NodeId, Span};
 use quorumd_testkit::caught_by;
 
 use super::TAKEN_OVER;
-use crate::replica::PromiseState;
+use crate::replica::DeadlineState;
 use crate::replica::tests::cluster::{Cluster, lease};
 use crate::state::{Bind, Condition, NewLease, Operation, Outcome};
 
@@ -45,8 +45,8 @@ fn assert_runs_out(cluster: &mut Cluster, node: NodeId, lease: LeaseId, limit: S
     let mut deadline = began;
     while exists(cluster, node, lease) {
         assert!(cluster.now.since(began) <= limit, "the lease is still renewed");
-        if let Some(promise) = cluster.promise(node, lease) {
-            deadline = deadline.max(cluster.now + promise.valid_for);
+        if let Some(lease_deadline) = cluster.lease_deadline(node, lease) {
+            deadline = deadline.max(cluster.now + lease_deadline.valid_for);
         }
         let ticket = cluster.keepalive(node, lease, TTL);
         cluster.advance(TICK);
@@ -64,9 +64,9 @@ fn a_lease_runs_out_while_the_other_leases_of_its_host_are_renewed() {
         let sibling = used_lease(&mut cluster, node, Bind::Connection);
 
         take_over(&mut cluster, leader, lease);
-        assert_eq!(cluster.promise(node, lease).unwrap().state, PromiseState::Active);
+        assert_eq!(cluster.lease_deadline(node, lease).unwrap().state, DeadlineState::Active);
         assert_runs_out(&mut cluster, node, lease, TTL + TICK);
-        assert_eq!(cluster.promise(node, sibling).unwrap().state, PromiseState::Active);
+        assert_eq!(cluster.lease_deadline(node, sibling).unwrap().state, DeadlineState::Active);
     }
 }
 

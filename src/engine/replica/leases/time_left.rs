@@ -2,7 +2,7 @@
 //! keepalives of all hosts.
 //!
 //! No quorum confirms the response, so it is only informational, and not a lease deadline
-//! (`promises.rs`).
+//! (`deadlines.rs`).
 
 use std::collections::BTreeMap;
 

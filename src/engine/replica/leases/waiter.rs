@@ -4,7 +4,7 @@
 
 use quorumd_base::{Instant, LeaseId, Revision, Span, Token};
 
-use crate::replica::{Promise, PromiseState, View};
+use crate::replica::{DeadlineState, LeaseDeadline, View};
 use crate::state::{Bind, Mode, Operation, QueueName};
 
 /// A holder is informed this long before its lease deadline, so that the message arrives in time.
@@ -40,7 +40,7 @@ pub enum Reporting {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It holds the lock, and may be told so.
-    Held(Promise),
+    Held(LeaseDeadline),
     /// Its token is too low to hold with. It continues with the token that [`Waiter::requeue`]
     /// yields, unless it was told that it holds.
     NeedsNewToken,
@@ -67,10 +67,10 @@ pub enum Loss {
     Unconfirmed,
 }
 
-impl Promise {
+impl LeaseDeadline {
     /// Returns true if a holder must be told now that its lease is lost.
     pub fn is_ending(self) -> bool {
-        self.state == PromiseState::Lost || self.valid_for <= LOST_MESSAGE_MARGIN
+        self.state == DeadlineState::Lost || self.valid_for <= LOST_MESSAGE_MARGIN
     }
 }
 
@@ -103,7 +103,7 @@ impl Waiter {
         // A caller that gets one response may renew an unbound lease through another node, so it
         // loses nothing if this node has no deadline. All other callers depend on this node.
         let needs_deadline = self.reporting == Reporting::Stream || lease.bind != Bind::None;
-        let lease_deadline = match view.promises.promise(self.lease, now) {
+        let lease_deadline = match view.deadlines.lease_deadline(self.lease, now) {
             Some(deadline) if !deadline.is_ending() => Some(deadline),
             Some(_) if needs_deadline => return Standing::Lost(Loss::Unconfirmed),
             None if needs_deadline => return Standing::Lost(Loss::LeaseEnded),
@@ -174,7 +174,7 @@ mod tests {
     fn a_loss_is_reported_before_the_lease_can_expire() {
         let cluster = &mut elected();
         for caller in [(); 2].map(|()| enqueue(cluster, |_| {})) {
-            let valid_for = cluster.promise(NODE, caller.lease).unwrap().valid_for;
+            let valid_for = cluster.lease_deadline(NODE, caller.lease).unwrap().valid_for;
             let last_moment = valid_for.less(LOST_MESSAGE_MARGIN);
             assert_eq!(standing(cluster, &caller, last_moment), Standing::Lost(Loss::Unconfirmed));
         }

@@ -447,7 +447,7 @@ impl KnownPeers {
 
     /// Raises the mark of a peer that has acknowledged all entries up to `last` as durable in
     /// `term`.
-    pub(crate) fn mark_promise(&mut self, node: NodeId, term: Term, last: (Term, Index)) {
+    pub(crate) fn mark_acknowledged(&mut self, node: NodeId, term: Term, last: (Term, Index)) {
         if let Some(before) = &mut self.marks_before_profiles {
             before.remove(&node);
         }
@@ -534,14 +534,14 @@ mod tests {
         // replaced.
         let mut known_peers = known_peers();
         assert_eq!(check_answer(&mut known_peers, profile(2, 1, 3, (2, 50))), Ok(NodeId(2)));
-        known_peers.mark_promise(NodeId(2), Term(3), (Term(3), Index(60)));
+        known_peers.mark_acknowledged(NodeId(2), Term(3), (Term(3), Index(60)));
         let replaced = HelloAnswer::Accepted { profile: profile(2, 2, 4, (2, 51)) };
         assert_eq!(known_peers.accept_answer("n2", &replaced), Ok(NodeId(2)), "a new term");
         // Or the member votes in term 4 before anything is replaced, and a hello reports that
         // first.
         assert_eq!(check_answer(&mut known_peers, profile(2, 1, 4, (3, 60))), Ok(NodeId(2)));
         assert_eq!(check_answer(&mut known_peers, profile(2, 2, 4, (2, 51))), Ok(NodeId(2)));
-        known_peers.mark_promise(NodeId(2), Term(4), (Term(2), Index(51)));
+        known_peers.mark_acknowledged(NodeId(2), Term(4), (Term(2), Index(51)));
         assert_eq!(check_answer(&mut known_peers, profile(2, 2, 4, (4, 90))), Ok(NodeId(2)));
     }
 
@@ -549,7 +549,7 @@ mod tests {
     fn old_copy_of_a_data_directory_is_refused() {
         let mut known_peers = known_peers();
         assert_eq!(check_answer(&mut known_peers, profile(2, 5, 3, (2, 50))), Ok(NodeId(2)));
-        known_peers.mark_promise(NodeId(2), Term(3), (Term(3), Index(60)));
+        known_peers.mark_acknowledged(NodeId(2), Term(3), (Term(3), Index(60)));
         let older = Err(HelloRefusal::RolledBack);
         assert_eq!(check_answer(&mut known_peers, profile(2, 4, 3, (3, 60))), older, "older boot");
         assert_eq!(check_answer(&mut known_peers, profile(2, 6, 2, (3, 60))), older, "older term");
@@ -560,7 +560,7 @@ mod tests {
     #[test]
     fn old_copy_that_lacks_committed_entries_is_still_refused_after_an_election() {
         let mut known_peers = known_peers();
-        known_peers.mark_promise(NodeId(2), Term(3), (Term(3), Index(60)));
+        known_peers.mark_acknowledged(NodeId(2), Term(3), (Term(3), Index(60)));
         for (term, index) in [(Term(3), Index(55)), (Term(4), Index(56))] {
             let (epoch, revision) = (Epoch::default(), Revision(1));
             known_peers.set_position(Position { index, term, checksum: None, epoch, revision });

@@ -230,7 +230,7 @@ mod tests {
     use crate::raft::{Entry, HardState, Member, Membership, Payload, Role};
     use crate::replica::{Action, Event, Now, Options, Recovery, Replica};
     use crate::state::{Command, Condition, EpochStart, Operation};
-    use crate::storage::{Cut, Identity, LogBatch, RecoveredLog};
+    use crate::storage::{Identity, LogBatch, LogCut, RecoveredLog};
     use crate::wire::{Genesis, encode_command, stamp_command};
 
     const WALL: WallMillis = WallMillis(1_000);
@@ -283,7 +283,7 @@ mod tests {
                 awaits_restore: false,
             }),
             hard_state: HardState { term: Term(1 << 62), vote: Some(NodeId(2)), commit: Index(6) },
-            cut: Cut::default(),
+            cut: LogCut::default(),
             entries: (1..=10).map(put).collect(),
             marks: Vec::new(),
         }

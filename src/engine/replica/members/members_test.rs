@@ -495,7 +495,9 @@ fn lease_of_a_removed_host_ends_after_its_last_promise() {
     assert!(cluster.replicas[&gone].status().removed.is_some());
     let mut freed = None;
     for _ in 0..30 {
-        let valid = cluster.promise(gone, lease).map_or(Span::ZERO, |promise| promise.valid_for);
+        let valid = cluster
+            .lease_deadline(gone, lease)
+            .map_or(Span::ZERO, |lease_deadline| lease_deadline.valid_for);
         let view = cluster.replicas[&leader].shared_view();
         let view = view.read().expect("no test panics while it reads");
         let is_held = view.machine.lease(lease).is_some();

@@ -9,7 +9,7 @@ use quorumd_base::{Index, Instant, limits, mutant, write_lock};
 use crate::raft::Retain;
 use crate::replica::{Action, Now, Options, Replica};
 use crate::state::UnsavedRows;
-use crate::storage::Cut;
+use crate::storage::LogCut;
 
 /// A cut is worthwhile if it frees this many bytes, however few entries it removes.
 const CUT_BYTES_MIN: u64 = 1024 * 1024;
@@ -149,7 +149,7 @@ impl Replica {
         let up_to = saved.min(self.raft.compactable(retain));
         if self.is_worth_cutting(up_to) {
             let (term, membership) = self.raft.compact(up_to);
-            self.write_cut(Cut { index: up_to, term, membership: Some(membership) });
+            self.write_cut(LogCut { index: up_to, term, membership: Some(membership) });
         }
     }
 

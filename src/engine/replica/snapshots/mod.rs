@@ -282,7 +282,7 @@ impl Replica {
     fn leases_replaced(&mut self, now: Instant, former: &StateMachine) {
         let shared = self.shared_view();
         let mut view = write_lock(&shared);
-        let View { machine, promises, claims, .. } = &mut *view;
+        let View { machine, deadlines, claims, .. } = &mut *view;
         let own = (self.node, self.boot);
         let is_unknown_waiter = |lease: &&Lease| {
             let sender = lease.early_claim.as_ref().map(|it| (it.request.node, it.request.boot));
@@ -307,8 +307,8 @@ impl Replica {
             if lease.bind == Bind::Node && is_own {
                 host = Some(lease.id);
             }
-            if promises.end_if_shortened(lease) {
-                self.published.promises.push(lease.id);
+            if deadlines.end_if_shortened(lease) {
+                self.published.deadlines.push(lease.id);
             }
             if !before.contains(&lease.id) {
                 self.published.leases.push(LeaseChange::Began(lease.id));
@@ -333,11 +333,11 @@ impl Replica {
 
         for lease in before.into_iter().filter(|&lease| machine.lease(lease).is_none()) {
             self.published.leases.push(LeaseChange::Ended(lease));
-            if promises.end(lease) {
-                self.published.promises.push(lease);
+            if deadlines.end(lease) {
+                self.published.deadlines.push(lease);
             }
         }
-        self.revoke_run_out(&view, view.promises.lost());
+        self.revoke_run_out(&view, view.deadlines.lost());
         drop(view);
 
         self.keepalives.set_host(host, now);

@@ -228,14 +228,14 @@ fn promises_about_leases_that_ended_meanwhile_end() {
         Some(Ok(Outcome::Acquired { lease, .. })) => *lease,
         other => panic!("{other:?}"),
     };
-    assert!(cluster.promise(behind, lease).is_some());
+    assert!(cluster.lease_deadline(behind, lease).is_some());
     cluster.isolate(behind);
     write_past(&mut cluster, leader);
     cluster.advance(Span::from_secs(6));
     cluster.heal();
     cluster.advance(Span::from_secs(5));
     assert!(installs(&cluster, behind));
-    assert_eq!(cluster.promise(behind, lease), None, "the promise ends with the lease");
+    assert_eq!(cluster.lease_deadline(behind, lease), None, "the promise ends with the lease");
     let again = cluster.submit(behind, lock("l", Span::from_secs(4)), TIMEOUT);
     cluster.advance(SECOND);
     let again = cluster.answer(behind, again);

@@ -22,7 +22,7 @@ use crate::state::{
     Acquire, Bind, Condition, Holder, IdempotencyKey, Lease, Mode, NewLease, Operation, Outcome,
     QueueKind, QueueName, Sidecar, WaitPolicy,
 };
-use crate::storage::{Cut, Identity, RecoveredLog, StateStore};
+use crate::storage::{Identity, LogCut, RecoveredLog, StateStore};
 use crate::wire::{
     Affiliation, FORMAT, Genesis, Hello, HelloAnswer, LinkClass, MembersAction, MembersReply,
     PeerMessage, Profile, encode_frame,
@@ -504,10 +504,14 @@ impl Cluster {
         record.map(|record| record.value)
     }
 
-    pub(crate) fn promise(&self, node: NodeId, lease: LeaseId) -> Option<crate::replica::Promise> {
+    pub(crate) fn lease_deadline(
+        &self,
+        node: NodeId,
+        lease: LeaseId,
+    ) -> Option<crate::replica::LeaseDeadline> {
         let view = self.replicas[&node].shared_view();
         let view = view.read().expect("no test panics while it reads");
-        view.promises.promise(lease, self.now)
+        view.deadlines.lease_deadline(lease, self.now)
     }
 }
 
@@ -552,7 +556,7 @@ fn blank_log_in(format: u32, node: NodeId, size: u64) -> RecoveredLog {
             awaits_restore: false,
         }),
         hard_state: Default::default(),
-        cut: Cut::default(),
+        cut: LogCut::default(),
         entries: Vec::new(),
         marks: Vec::new(),
     }

@@ -9,7 +9,7 @@ use quorumd_base::{
 use super::cluster::{Cluster, blank_log, lease, lock, put};
 use crate::raft::{Body, Entry, HardState, Payload};
 use crate::replica::{
-    Action, Event, Now, Options, PromiseState, Recovery, Replica, RequestError, Submitter, Ticket,
+    Action, DeadlineState, Event, Now, Options, Recovery, Replica, RequestError, Submitter, Ticket,
 };
 use crate::state::{
     Bind, Command, IdempotencyKey, Operation, Outcome, QueueKind, QueueName, Refusal,
@@ -228,11 +228,11 @@ fn late_grant_does_not_revive_an_expired_lock() {
         cluster.advance_a_little();
         cluster.deliver_some(1);
     }
-    let promise = cluster.promise(late, granted(cluster.answer(late, first)));
-    let state = promise.map(|promise| promise.state);
+    let lease_deadline = cluster.lease_deadline(late, granted(cluster.answer(late, first)));
+    let state = lease_deadline.map(|lease_deadline| lease_deadline.state);
     assert!(
-        matches!(state, None | Some(PromiseState::Lost)),
-        "two hosts hold the lock: {promise:?}"
+        matches!(state, None | Some(DeadlineState::Lost)),
+        "two hosts hold the lock: {lease_deadline:?}"
     );
 }
 
@@ -254,16 +254,17 @@ fn a_lock_passes_to_the_next_when_its_holder_is_told_lost_first() {
     assert_eq!(held(cluster.answer(second, waiter)), Some(false));
     // The daemon renews the lease for a long time.
     cluster.advance(Span::from_secs(30));
-    let promise = cluster.promise(first, lease).expect("the lease was granted to this node");
-    assert_eq!(promise.state, PromiseState::Active);
+    let lease_deadline =
+        cluster.lease_deadline(first, lease).expect("the lease was granted to this node");
+    assert_eq!(lease_deadline.state, DeadlineState::Active);
     // Then the holder's host is partitioned.
     cluster.isolate(first);
     let mut lost_at = None;
     let mut free_at = None;
     for _ in 0..100 {
         cluster.advance(Span::from_millis(100));
-        let state = cluster.promise(first, lease).map(|promise| promise.state);
-        if state == Some(PromiseState::Lost) {
+        let state = cluster.lease_deadline(first, lease).map(|lease_deadline| lease_deadline.state);
+        if state == Some(DeadlineState::Lost) {
             lost_at = lost_at.or(Some(cluster.now));
         }
         let view = cluster.replicas[&second].shared_view();
@@ -292,12 +293,12 @@ fn a_keepalive_that_a_paused_leader_has_not_confirmed_promises_nothing() {
     cluster.settle();
     assert!(matches!(cluster.answer(node, kept), Some(Ok(Outcome::Done { .. }))));
     cluster.isolate(leader);
-    let before = cluster.promise(node, lease).expect("kept here").valid_for;
+    let before = cluster.lease_deadline(node, lease).expect("kept here").valid_for;
     let unconfirmed = cluster.keepalive(leader, lease, Span::from_secs(1));
     cluster.advance(Span::from_millis(500));
     assert_eq!(cluster.answer(leader, unconfirmed), None, "no quorum confirmed it");
-    assert_eq!(cluster.promise(leader, lease), None);
-    let after = cluster.promise(node, lease).expect("kept here").valid_for;
+    assert_eq!(cluster.lease_deadline(leader, lease), None);
+    let after = cluster.lease_deadline(node, lease).expect("kept here").valid_for;
     assert!(after < before, "without a confirmation, the promise gets shorter");
 }
 
@@ -455,10 +456,10 @@ fn node_that_lags_does_not_report_a_new_lease_as_ended() {
     let kept = cluster.keepalive(late, lease, TIMEOUT);
     cluster.settle();
     let told = cluster.answer(late, kept).is_some();
-    assert_eq!(told, cluster.promise(late, lease).is_some(), "an answer needs a promise");
+    assert_eq!(told, cluster.lease_deadline(late, lease).is_some(), "an answer needs a promise");
     cluster.advance(Span::from_secs(1));
     assert!(matches!(cluster.answer(late, kept), Some(Ok(Outcome::Done { .. }))));
-    assert!(cluster.promise(late, lease).is_some(), "this node confirmed the lease");
+    assert!(cluster.lease_deadline(late, lease).is_some(), "this node confirmed the lease");
 }
 
 #[test]
@@ -498,8 +499,9 @@ fn a_lease_renewed_through_one_node_is_ended_by_the_next_leader_after_its_promis
     let mut gone_at = None;
     for _ in 0..150 {
         cluster.advance(Span::from_millis(100));
-        let promise = cluster.promise(node, lease);
-        if promise.is_some_and(|promise| promise.state == PromiseState::Lost) {
+        let lease_deadline = cluster.lease_deadline(node, lease);
+        if lease_deadline.is_some_and(|lease_deadline| lease_deadline.state == DeadlineState::Lost)
+        {
             lost_at = lost_at.or(Some(cluster.now));
         }
         assert!(has_lease(&cluster, old, lease), "a leader without a quorum ended a lease");

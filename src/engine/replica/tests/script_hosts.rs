@@ -12,7 +12,7 @@ use quorumd_base::{Boot, Instant, LeaseId, NodeId, RequestId, Revision, Rng, Spa
 
 use super::cluster::blank_log;
 use crate::raft::{Body, Entry, Payload, Role};
-use crate::replica::{Action, Event, Now, Options, Promise, Recovery, Replica, Ticket};
+use crate::replica::{Action, Event, LeaseDeadline, Now, Options, Recovery, Replica, Ticket};
 use crate::state::{Command, EventKind, Operation, Row, RowKey, Selection, StateMachine};
 use crate::storage::{LogBatch, RecoveredLog};
 use crate::watch::{Cursor, Delivery, Unread, WatchEnd};
@@ -48,7 +48,7 @@ struct Host {
     ahead: Span,
     paused: bool,
     role: Option<(Role, Option<NodeId>)>,
-    promises: BTreeMap<LeaseId, Promise>,
+    deadlines: BTreeMap<LeaseId, LeaseDeadline>,
     watchers: BTreeMap<String, Cursor>,
 }
 
@@ -106,7 +106,7 @@ impl Hosts {
                 ahead: Span::ZERO,
                 paused: false,
                 role: None,
-                promises: BTreeMap::new(),
+                deadlines: BTreeMap::new(),
                 watchers: BTreeMap::new(),
             };
             all.hosts.insert(node, host);
@@ -129,7 +129,7 @@ impl Hosts {
         let replica = Replica::recover(recovery, options, rng, now.instant);
         host.replica = Some(replica.expect("the disk holds what a replica wrote"));
         host.role = None;
-        host.promises.clear();
+        host.deadlines.clear();
     }
 
     /// Kills a host's process. Its memory and its watchers are lost.
@@ -426,18 +426,18 @@ impl Hosts {
         let view = view.read().expect("no script panics while it reads");
         let mut lines = Vec::new();
         for (lease, name) in &names {
-            let promise = view.promises.promise(*lease, now);
-            let before = match promise {
-                Some(promise) => host.promises.insert(*lease, promise),
-                None => host.promises.remove(lease),
+            let lease_deadline = view.deadlines.lease_deadline(*lease, now);
+            let before = match lease_deadline {
+                Some(lease_deadline) => host.deadlines.insert(*lease, lease_deadline),
+                None => host.deadlines.remove(lease),
             };
-            let state = promise.map(|promise| promise.state);
-            if state == before.map(|promise| promise.state) {
+            let state = lease_deadline.map(|lease_deadline| lease_deadline.state);
+            if state == before.map(|lease_deadline| lease_deadline.state) {
                 continue;
             }
-            lines.push(match promise {
-                Some(promise) => {
-                    format!("n{node}'s promise for {name}'s lease is {:?}", promise.state)
+            lines.push(match lease_deadline {
+                Some(lease_deadline) => {
+                    format!("n{node}'s promise for {name}'s lease is {:?}", lease_deadline.state)
                 }
                 None => format!("n{node}'s promise for {name}'s lease ended"),
             });

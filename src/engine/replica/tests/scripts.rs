@@ -144,7 +144,7 @@ enum Command {
     /// Stops a process as SIGSTOP does.
     Pause(u64),
     /// Prints what a host tells the holder of a lease.
-    Promise {
+    LeaseDeadline {
         #[arg(pos)]
         host: u64,
         #[arg(pos)]
@@ -304,12 +304,15 @@ impl Script {
                 let value = record.map_or("absent".to_owned(), |record| text(&record.value));
                 format!("{key} is {value} on n{host}")
             }
-            Command::Promise { host, lease } => {
+            Command::LeaseDeadline { host, lease } => {
                 let (node, id) = (NodeId(*host), self.lease(*lease)?);
                 let now = self.hosts.now_of(node);
-                match self.hosts.view(node, |view| view.promises.promise(id, now))? {
-                    Some(promise) => {
-                        format!("{:?}, valid for {}", promise.state, promise.valid_for)
+                match self.hosts.view(node, |view| view.deadlines.lease_deadline(id, now))? {
+                    Some(lease_deadline) => {
+                        format!(
+                            "{:?}, valid for {}",
+                            lease_deadline.state, lease_deadline.valid_for
+                        )
                     }
                     None => "nothing is promised".to_owned(),
                 }
@@ -467,7 +470,7 @@ fn script(name: &str) {
 }
 
 caught_by!(AppliedRequestAppended, script("repeated_forward_is_applied_once"));
-caught_by!(PromiseFromAnswer, script("granted_lease_is_promised_from_when_it_was_asked_for"));
+caught_by!(DeadlineFromResponse, script("granted_lease_is_promised_from_when_it_was_asked_for"));
 
 /// Returns the options of scripts, in which a round election timeout keeps times easy to follow.
 fn options() -> Options {

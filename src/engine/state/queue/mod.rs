@@ -10,7 +10,7 @@
 //! (etcd#11456).
 //!
 //! `barrier.rs` decides when the participants of a barrier are released, `entry_key.rs` names the
-//! keys of queue entries, and `replica/leases/promises.rs` computes the lease deadlines.
+//! keys of queue entries, and `replica/leases/deadlines.rs` computes the lease deadlines.
 
 pub(super) mod barrier;
 pub(super) mod candidate;

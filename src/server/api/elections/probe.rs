@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorumd_base::{Span, Token, limits};
-use quorumd_engine::replica::PromiseState;
+use quorumd_engine::replica::DeadlineState;
 use quorumd_engine::state::{Bind, QueueKind, QueueName};
 
 use super::agent::with_note;
@@ -83,16 +83,18 @@ fn local_leader(context: &Context, queue: &QueueName) -> Leader {
             return Leader::NotHere;
         }
 
-        let promise = view.promises.promise(lease.id, Clock.instant());
-        let is_valid = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
+        let lease_deadline = view.deadlines.lease_deadline(lease.id, Clock.instant());
+        let is_valid = lease_deadline
+            .is_some_and(|lease_deadline| lease_deadline.state != DeadlineState::Lost);
         if !is_valid && lease.bind != Bind::None {
             // Only this daemon could renew the lease, so its holder has been told to stop.
             return Leader::NotHere;
         }
 
         // A host that is partitioned or applies no entries would not learn of a takeover.
-        let full_validity = lease.ttl.less(limits::promise_margin(lease.ttl));
-        let age = full_validity.less(promise.map_or(Span::ZERO, |promise| promise.valid_for));
+        let full_validity = lease.ttl.less(limits::deadline_margin(lease.ttl));
+        let age = full_validity
+            .less(lease_deadline.map_or(Span::ZERO, |lease_deadline| lease_deadline.valid_for));
         if is_valid && age < TRUST_RENEWAL_FOR && !status.is_isolated() {
             Leader::Valid(entry.token)
         } else {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorumd_base::{LeaseId, Span, limits};
-use quorumd_engine::replica::{Promise, PromiseState, RequestError, UnavailableReason};
+use quorumd_engine::replica::{DeadlineState, LeaseDeadline, RequestError, UnavailableReason};
 use quorumd_engine::state::{Bind, Lease, NewLease, Operation, Outcome, Refusal};
 use quorumd_support::os::random_u64;
 use tokio::task::JoinSet;
@@ -180,18 +180,18 @@ async fn renewal(call: Call, id: i64) -> Result<Renewal, Fault> {
     if is_refused().await? {
         return Ok(Renewal::Withheld(id));
     }
-    let promise = match call.context.node.keepalive(lease, call.timeout).await {
+    let lease_deadline = match call.context.node.keepalive(lease, call.timeout).await {
         Err(RequestError::Unavailable(UnavailableReason::TakenOver)) => {
             return Ok(Renewal::Withheld(id));
         }
-        promise => promise.map_err(|error| Fault::from(error).of_read())?,
+        lease_deadline => lease_deadline.map_err(|error| Fault::from(error).of_read())?,
     };
     // The keepalive may have brought this node a newer state of the lease.
     if is_refused().await? {
         return Ok(Renewal::Withheld(id));
     }
 
-    let ttl = renewed_ttl(&call, lease, promise).await;
+    let ttl = renewed_ttl(&call, lease, lease_deadline).await;
     // A takeover can refuse the extension of a timed lock after its keepalive.
     if call.context.node.view().machine.lease(lease).is_some_and(Lease::is_taken_over) {
         return Ok(Renewal::Withheld(id));
@@ -211,8 +211,13 @@ async fn until_decidable(call: Call, id: i64) -> i64 {
 }
 
 /// Returns the time to live in seconds after a keepalive, or zero if the lease has ended.
-async fn renewed_ttl(call: &Call, lease: LeaseId, promise: Option<Promise>) -> Result<i64, Fault> {
-    let is_alive = promise.is_some_and(|promise| promise.state != PromiseState::Lost);
+async fn renewed_ttl(
+    call: &Call,
+    lease: LeaseId,
+    lease_deadline: Option<LeaseDeadline>,
+) -> Result<i64, Fault> {
+    let is_alive =
+        lease_deadline.is_some_and(|lease_deadline| lease_deadline.state != DeadlineState::Lost);
 
     let permit = call.permit(vec![RequiredRight::Lease])?;
     if let Some(valid_for) = extend_renewed(&call.context, lease, permit, call.timeout).await? {

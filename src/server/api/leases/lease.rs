@@ -10,7 +10,9 @@ use quorumd_client::messages::{
     Bind as BindView, GrantLeaseRequest, HexId, KeepaliveAnswer, LeaseAnswer, LeaseMessage,
     LeaseState, RevokeAnswer,
 };
-use quorumd_engine::replica::{Promise, PromiseState, RequestEnd, RequestError, UnavailableReason};
+use quorumd_engine::replica::{
+    DeadlineState, LeaseDeadline, RequestEnd, RequestError, UnavailableReason,
+};
 use quorumd_engine::state::{Bind, Lease, Operation, Outcome};
 use tokio::time::Instant;
 
@@ -77,7 +79,7 @@ pub(crate) async fn grant(context: &Arc<Context>, request: ApiRequest) -> ApiRes
         let body = LeaseAnswer {
             lease: HexId(lease.get()),
             ttl_ms: ttl.as_millis(),
-            valid_for_ms: valid_for(context.node.promise(lease)),
+            valid_for_ms: valid_for(context.node.lease_deadline(lease)),
             bind,
             revision: revision.get(),
             watches_pid: fields.watches_pid,
@@ -125,7 +127,7 @@ fn first_message(context: &Context, lease: LeaseId, ttl: Span, revision: Revisio
         ttl_ms: Some(ttl.as_millis()),
         bind: Some(BindView::Connection),
         revision: Some(revision.get()),
-        ..message(lease, LeaseState::Active, context.node.promise(lease), None)
+        ..message(lease, LeaseState::Active, context.node.lease_deadline(lease), None)
     }
 }
 
@@ -163,22 +165,22 @@ pub(crate) async fn keepalive(context: &Arc<Context>, request: ApiRequest) -> Ap
             "{takeover}, so it is not renewed: stop the work before the lease deadline"
         )));
     }
-    let promise = renewal?;
+    let lease_deadline = renewal?;
     if context.refuses_keepalive(&requester.since(started), lease).await? {
         return Err(ApiError::lease_of_grant());
     }
-    let promise = promise.ok_or_else(ApiError::lease_not_found)?;
-    if promise.state == PromiseState::Lost {
+    let lease_deadline = lease_deadline.ok_or_else(ApiError::lease_not_found)?;
+    if lease_deadline.state == DeadlineState::Lost {
         return Err(ApiError::lease_not_found());
     }
     let extended = extend_renewed(context, lease, permit, requester.since(started).timeout).await?;
-    let promise = context.node.promise_for_holder(lease).unwrap_or(promise);
+    let lease_deadline = context.node.deadline_for_holder(lease).unwrap_or(lease_deadline);
     let ttl = context.node.view().machine.lease(lease).map(|lease| lease.ttl);
     let PidFields { watches_pid, pid_ignored } = named.watch(context, lease);
     let response = KeepaliveAnswer {
         lease: HexId(lease.get()),
         ttl_ms: ttl.ok_or_else(ApiError::lease_not_found)?.as_millis(),
-        valid_for_ms: extended.unwrap_or(promise.valid_for).as_millis(),
+        valid_for_ms: extended.unwrap_or(lease_deadline.valid_for).as_millis(),
         watches_pid,
         pid_ignored,
     };
@@ -321,7 +323,7 @@ async fn stream_states(context: &Arc<Context>, request: ApiRequest, close: OnClo
 
     let tether = (close == OnClose::EndLease).then(|| Tether::new(context, &request, lease));
     let mut tether = tether.transpose()?;
-    let renewed_by = match context.node.promise(lease) {
+    let renewed_by = match context.node.lease_deadline(lease) {
         Some(_) => RenewedBy::ThisNode,
         None => RenewedBy::OtherNode,
     };
@@ -430,7 +432,7 @@ impl LeaseStates {
 
     fn current_report(&self) -> LeaseReport {
         let exists = self.context.node.view().machine.lease(self.lease).is_some();
-        match (exists, self.context.node.promise(self.lease), self.renewed_by) {
+        match (exists, self.context.node.lease_deadline(self.lease), self.renewed_by) {
             (false, ..) => LeaseReport::lost(ENDED),
             (true, None, RenewedBy::OtherNode) => LeaseReport {
                 state: LeaseState::Active,
@@ -438,26 +440,27 @@ impl LeaseStates {
                 reason: Some("the lease is renewed through another node".to_owned()),
             },
             (true, None, RenewedBy::ThisNode) => LeaseReport::lost(ENDED),
-            (true, Some(promise), _) => self.within_grants(promise),
+            (true, Some(lease_deadline), _) => self.within_grants(lease_deadline),
         }
     }
 
     /// A step or a timed lock ends with its grants, before the deadline of its lease.
-    fn within_grants(&self, promise: Promise) -> LeaseReport {
+    fn within_grants(&self, lease_deadline: LeaseDeadline) -> LeaseReport {
         let unknown = LeaseReport { state: LeaseState::Active, valid_for: None, reason: None };
         if !self.context.node.view().machine.lease(self.lease).is_none_or(Lease::honours_keepalives)
         {
             return unknown;
         }
         if self.context.node.view().machine.timed_lock_of(self.lease).is_none() {
-            return LeaseReport::of(promise);
+            return LeaseReport::of(lease_deadline);
         }
         let left = self.context.grants.with_locks(|locks, _, now| locks.time_left(self.lease, now));
         // An agent ends its grants at times that this node does not know.
         match left.filter(|_| self.context.agent.is_none()) {
-            Some(left) => {
-                LeaseReport::of(Promise { valid_for: promise.valid_for.min(left), ..promise })
-            }
+            Some(left) => LeaseReport::of(LeaseDeadline {
+                valid_for: lease_deadline.valid_for.min(left),
+                ..lease_deadline
+            }),
             None => unknown,
         }
     }
@@ -466,13 +469,13 @@ impl LeaseStates {
 fn message(
     lease: LeaseId,
     state: LeaseState,
-    promise: Option<Promise>,
+    lease_deadline: Option<LeaseDeadline>,
     reason: Option<&str>,
 ) -> LeaseMessage {
     LeaseMessage {
         state,
         lease: HexId(lease.get()),
-        valid_for_ms: valid_for(promise),
+        valid_for_ms: valid_for(lease_deadline),
         ttl_ms: None,
         bind: None,
         revision: None,

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use quorumd_base::{Span, limits};
 use quorumd_client::messages::{Bind as BindView, HexId, KeyName, LeaseView, LeasesAnswer};
-use quorumd_engine::replica::{Promise, PromiseState};
+use quorumd_engine::replica::{DeadlineState, LeaseDeadline};
 use quorumd_engine::state::{Bind, Lease, StateMachine};
 
 use crate::api::context::Context;
@@ -31,13 +31,13 @@ pub(crate) async fn get(context: &Context, request: ApiRequest) -> ApiResult {
     let turn = context.scan_turn(Extent::Entries(keys), timeout).await?;
 
     let status = context.node.status();
-    let promise = context.node.promise_for_holder(lease);
+    let lease_deadline = context.node.deadline_for_holder(lease);
     let (mut response, is_pinned, store_version) = {
         let view = context.node.view();
         let lease = view.machine.lease(lease).ok_or_else(ApiError::lease_not_found)?;
         context.permit_lease(&request.subject, lease.uid)?;
         let keys = context.visible_keys(&request.subject, lease).into_iter().map(KeyName).collect();
-        let mut response = lease_view(&view.machine, lease, promise, &status);
+        let mut response = lease_view(&view.machine, lease, lease_deadline, &status);
         response.keys = keys;
         (response, view.machine.is_pinned(lease.id), StoreVersion::of(&view))
     };
@@ -76,7 +76,12 @@ pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
             let later = view.machine.leases().filter(|lease| Some(lease.id) > after).filter(shown);
             let now = Clock.instant();
             let render = |lease: &Lease| {
-                lease_view(&view.machine, lease, view.promises.promise(lease.id, now), &status)
+                lease_view(
+                    &view.machine,
+                    lease,
+                    view.deadlines.lease_deadline(lease.id, now),
+                    &status,
+                )
             };
             let leases = later.take(limit + 1).map(render);
             (leases.collect::<Vec<_>>(), StoreVersion::of(&view))
@@ -93,10 +98,10 @@ pub(crate) async fn list(context: &Context, request: ApiRequest) -> ApiResult {
 fn lease_view(
     machine: &StateMachine,
     lease: &Lease,
-    promise: Option<Promise>,
+    lease_deadline: Option<LeaseDeadline>,
     status: &NodeStatus,
 ) -> LeaseView {
-    let promise = if lease.kind().runs_low() { None } else { promise };
+    let lease_deadline = if lease.kind().runs_low() { None } else { lease_deadline };
     let bind = match lease.bind {
         Bind::Connection => BindView::Connection,
         Bind::Node | Bind::Restart => BindView::Node,
@@ -104,7 +109,7 @@ fn lease_view(
         Bind::Process => BindView::Process,
     };
     let mut view = LeaseView::new(HexId(lease.id.get()), lease.ttl.as_millis(), bind, lease.uid);
-    (view.remaining_ms, view.valid_for_ms) = times(promise, lease.ttl.as_millis());
+    (view.remaining_ms, view.valid_for_ms) = times(lease_deadline, lease.ttl.as_millis());
     view.node = status.recorded_name(machine, lease.node);
     view.pid = lease.pid;
     view.info.clone_from(&lease.info);
@@ -116,11 +121,11 @@ fn lease_view(
 /// Returns the remaining time of a lease and the time until its deadline, in milliseconds. Both
 /// count from the last confirmed keepalive. The time until the deadline is shorter than the time to
 /// live by a margin.
-fn times(promise: Option<Promise>, ttl_ms: u64) -> (Option<u64>, Option<u64>) {
-    let margin = limits::promise_margin(Span::from_millis(ttl_ms));
-    match promise {
-        Some(Promise { state: PromiseState::Lost, .. }) => (None, Some(0)),
-        Some(Promise { valid_for, .. }) => {
+fn times(lease_deadline: Option<LeaseDeadline>, ttl_ms: u64) -> (Option<u64>, Option<u64>) {
+    let margin = limits::deadline_margin(Span::from_millis(ttl_ms));
+    match lease_deadline {
+        Some(LeaseDeadline { state: DeadlineState::Lost, .. }) => (None, Some(0)),
+        Some(LeaseDeadline { valid_for, .. }) => {
             (Some((valid_for + margin).as_millis()), Some(valid_for.as_millis()))
         }
         None => (None, None),

@@ -2,7 +2,7 @@
 
 use quorumd_base::{LeaseId, Span};
 use quorumd_client::messages::{HexId, LeaseMessage, LeaseState};
-use quorumd_engine::replica::{LOST_MESSAGE_MARGIN, Promise, PromiseState};
+use quorumd_engine::replica::{DeadlineState, LOST_MESSAGE_MARGIN, LeaseDeadline};
 use tokio::time::{Duration, Instant};
 
 use crate::node::{Clock, Node};
@@ -50,13 +50,13 @@ impl LeaseReport {
 
     /// Returns the state for a lease deadline. The lease counts as lost shortly before the
     /// deadline.
-    pub fn of(promise: Promise) -> Self {
-        let valid_for = Some(promise.valid_for);
-        if promise.is_ending() {
+    pub fn of(lease_deadline: LeaseDeadline) -> Self {
+        let valid_for = Some(lease_deadline.valid_for);
+        if lease_deadline.is_ending() {
             return Self::lost(UNCONFIRMED);
         }
-        match promise.state {
-            PromiseState::Active => Self { state: LeaseState::Active, valid_for, reason: None },
+        match lease_deadline.state {
+            DeadlineState::Active => Self { state: LeaseState::Active, valid_for, reason: None },
             _ => Self { state: LeaseState::AtRisk, valid_for, reason: Some(OVERDUE.to_owned()) },
         }
     }
@@ -85,8 +85,8 @@ impl LeaseReport {
 }
 
 /// Returns the time until a lease deadline in milliseconds, or 0 if there is no deadline.
-pub fn valid_for(promise: Option<Promise>) -> u64 {
-    promise.map_or(0, |promise| promise.valid_for.as_millis())
+pub fn valid_for(lease_deadline: Option<LeaseDeadline>) -> u64 {
+    lease_deadline.map_or(0, |lease_deadline| lease_deadline.valid_for.as_millis())
 }
 
 /// Stops renewing a lease, and waits until its deadline.
@@ -95,7 +95,8 @@ pub fn valid_for(promise: Option<Promise>) -> u64 {
 /// anyone else holds. When it has finished, it closes its connection, which drops this future and
 /// releases the lock at once. Otherwise the lease expires, whether or not this daemon still runs.
 pub async fn wait_for_deadline(node: &Node, lease: LeaseId) {
-    let mut wait = node.promise(lease).map_or(Span::ZERO, |promise| promise.valid_for);
+    let mut wait =
+        node.lease_deadline(lease).map_or(Span::ZERO, |lease_deadline| lease_deadline.valid_for);
     node.abandon_lease(lease);
 
     // The next boot cannot renew the other leases before this daemon has stopped.

@@ -22,7 +22,7 @@ use quorumd_client::messages::{
     BarrierReadyAnswer, Bind as BindView, Code, DurationText, HeldAnswer, HexId,
 };
 use quorumd_engine::replica::{
-    Loss, Promise, PromiseState, Reporting, RequestEnd, RequestError, Standing, Waiter,
+    DeadlineState, LeaseDeadline, Loss, Reporting, RequestEnd, RequestError, Standing, Waiter,
 };
 use quorumd_engine::state::{
     Acquire, Bind, Holder, IdempotencyKey, Mode, NewLease, Operation, Outcome, QueueKind,
@@ -408,13 +408,13 @@ async fn confirm(
     queue: &QueueName,
     timeout: Span,
 ) -> Result<(), ApiError> {
-    let is_current = |it: Promise| match context.agent {
+    let is_current = |it: LeaseDeadline| match context.agent {
         // An agent may have renewed the lease through other members since it last used this one.
-        Some(_) => it.state == PromiseState::Active,
+        Some(_) => it.state == DeadlineState::Active,
         // After an outage, a waiter renews its lease only once it has a stream again.
         None => !it.is_ending() || !is_renewed_for(context, lease, queue),
     };
-    if context.node.promise(lease).is_some_and(is_current)
+    if context.node.lease_deadline(lease).is_some_and(is_current)
         || context.node.keepalive(lease, timeout).await?.is_some()
     {
         return Ok(());
@@ -527,7 +527,7 @@ impl Waiting {
             name: self.waiter.queue.name.clone(),
             token: self.waiter.token.get(),
             lease: HexId(self.waiter.lease.get()),
-            valid_for_ms: valid_for(node.promise(self.waiter.lease).or(Some(deadline))),
+            valid_for_ms: valid_for(node.lease_deadline(self.waiter.lease).or(Some(deadline))),
             revision: seen.revision.get(),
         };
         Ok(json(StatusCode::OK, &response, seen))
@@ -578,7 +578,7 @@ impl Waiting {
 
     /// Returns the lease deadline of a holder. If another node keeps the lease alive, this node
     /// must confirm it first.
-    async fn lease_deadline(&self) -> Result<Promise, ApiError> {
+    async fn lease_deadline(&self) -> Result<LeaseDeadline, ApiError> {
         let mut standing = self.observe().standing;
         if standing == Standing::NeedsRenewal {
             self.context
@@ -705,7 +705,7 @@ impl Waiting {
             self.context.node.abandon_lease(self.waiter.lease);
         }
 
-        let lease_deadline = view.promises.promise(self.waiter.lease, now);
+        let lease_deadline = view.deadlines.lease_deadline(self.waiter.lease, now);
         Observed {
             standing,
             ttl: view.machine.lease(self.waiter.lease).map_or(Span::ZERO, |lease| lease.ttl),

@@ -12,7 +12,7 @@ use quorumd_client::messages::{
     CandidateState, CauseCode, Drained, Move, PastHolder, ServiceId, ServiceKind, ServiceReport,
     Unreachable,
 };
-use quorumd_engine::replica::{PromiseState, View};
+use quorumd_engine::replica::{DeadlineState, View};
 use quorumd_engine::state::{
     Lease, QueueEntry, QueueKind, QueueName, Record, Selection, StateMachine,
 };
@@ -199,8 +199,8 @@ impl Entry {
         }
 
         let is_lost_here = |holder: &QueueEntry| {
-            let deadline = view.promises.promise(holder.lease, Clock.instant());
-            deadline.is_some_and(|it| it.state == PromiseState::Lost)
+            let deadline = view.deadlines.lease_deadline(holder.lease, Clock.instant());
+            deadline.is_some_and(|it| it.state == DeadlineState::Lost)
                 && machine.lease(holder.lease).is_some_and(|it| it.node == status.replica.node)
         };
         if status.replica.leader.is_none() && queue.holders.iter().any(is_lost_here) {

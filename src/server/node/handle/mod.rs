@@ -20,7 +20,7 @@ use quorumd_base::{
     Index, Instant, LeaseId, NodeId, Priority, Revision, Span, limits, lock, read_lock,
 };
 use quorumd_engine::replica::{
-    Event, Gate, Polls, Promise, RequestError, Submitter, Ticket, UnavailableReason, View,
+    Event, Gate, LeaseDeadline, Polls, RequestError, Submitter, Ticket, UnavailableReason, View,
 };
 use quorumd_engine::state::{Fence, IdempotencyKey, Operation, Outcome, Refusal};
 use quorumd_engine::watch::{Cursor, MessageCache, WatchError, WatchRequest};
@@ -199,8 +199,8 @@ impl Node {
         Ok(())
     }
 
-    /// Locks and returns the applied state, the history and the promises. Never hold the lock over
-    /// an await: the replica waits for it.
+    /// Locks and returns the applied state, the history and the lease deadlines. Never hold the
+    /// lock over an await: the replica waits for it.
     pub fn view(&self) -> RwLockReadGuard<'_, View> {
         read_lock(&self.shared.view)
     }
@@ -243,18 +243,18 @@ impl Node {
         &self.shared.timings
     }
 
-    /// Renews a lease that only its caller keeps alive. Returns the new promise, or `Ok(None)` if
+    /// Renews a lease that only its caller keeps alive. Returns the new deadline, or `Ok(None)` if
     /// there is no such lease.
     pub async fn keepalive(
         &self,
         lease: LeaseId,
         timeout: Span,
-    ) -> Result<Option<Promise>, RequestError> {
+    ) -> Result<Option<LeaseDeadline>, RequestError> {
         let deadline = self.deadline(timeout);
         let outcome = self.request(|ticket| Event::Keepalive { ticket, lease, deadline }).await?;
         match outcome {
             Outcome::Refused(Refusal::LeaseNotFound { .. }) => Ok(None),
-            _ => Ok(self.promise(lease)),
+            _ => Ok(self.lease_deadline(lease)),
         }
     }
 
@@ -271,14 +271,15 @@ impl Node {
         }
     }
 
-    /// Returns until when a holder may rely on this lease, or `None` if this node has no promise
+    /// Returns until when a holder may rely on this lease, or `None` if this node has no deadline
     /// for it.
-    pub fn promise(&self, lease: LeaseId) -> Option<Promise> {
-        self.view().promises.promise(lease, Clock.instant())
+    pub fn lease_deadline(&self, lease: LeaseId) -> Option<LeaseDeadline> {
+        self.view().deadlines.lease_deadline(lease, Clock.instant())
     }
 
-    /// Like [`promise`](Self::promise), for a holder that polls. A planned stop waits for it.
-    pub(crate) fn promise_for_holder(&self, lease: LeaseId) -> Option<Promise> {
+    /// Like [`lease_deadline`](Self::lease_deadline), for a holder that polls. A planned stop waits
+    /// for it.
+    pub(crate) fn deadline_for_holder(&self, lease: LeaseId) -> Option<LeaseDeadline> {
         let view = self.view();
         self.polls().fetch(&view, lease, Clock.instant())
     }

@@ -24,7 +24,7 @@ pub enum Topic {
     Entry(QueueName, Token),
     /// The leader of an election, or its value.
     Leader(QueueName),
-    /// A lease: it began or ended, or this node's promise for it changed.
+    /// A lease: it began or ended, or this node's deadline for it changed.
     Lease(LeaseId),
     /// A waiter is near its turn, or beyond it. The subscription should end then.
     Near(QueueName, Token),
@@ -157,7 +157,7 @@ impl Wakeups {
             let (LeaseChange::Began(lease) | LeaseChange::Ended(lease)) = *change;
             waiting.wake(&Topic::Lease(lease));
         }
-        for &lease in &published.promises {
+        for &lease in &published.deadlines {
             waiting.wake(&Topic::Lease(lease));
         }
         if !published.queues.is_empty() {

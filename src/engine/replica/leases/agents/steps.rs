@@ -3,9 +3,9 @@
 use quorumd_base::{Instant, Span, Token, mutant};
 
 use super::member::CandidateLease;
+use crate::replica::leases::deadlines::{on_own_clock, on_slowest_clock};
 use crate::replica::leases::ends::processes::{Objection, StepCaller, StepProcesses};
 use crate::replica::leases::ends::{End, GrantEnds};
-use crate::replica::leases::promises::{on_own_clock, on_slowest_clock};
 use crate::replica::leases::steps::StepEnd;
 use crate::replica::{Step, Worker};
 use crate::state::StepBounds;

@@ -5,7 +5,9 @@ use quorumd_base::{Instant, LeaseId, NodeId, Span, Token, WallMillis, limits, mu
 use super::approach::Approach;
 use super::remote::{Leeway, SignOfLife};
 use super::{GRACE, Moment};
-use crate::replica::leases::promises::{covered_by, on_slowest_clock, reliable_part, ttl_covering};
+use crate::replica::leases::deadlines::{
+    covered_by, on_slowest_clock, reliable_part, ttl_covering,
+};
 use crate::replica::{View, Worker};
 use crate::state::{
     Acquire, Claim, Holder, IdempotencyKey, Lease, Operation, Outcome, Owner, QueueName,

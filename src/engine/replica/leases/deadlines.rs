@@ -1,7 +1,7 @@
 //! Computes what this node may tell holders about their leases: active, at risk or lost, and for
 //! how long they are valid.
 //!
-//! A `Promise` is a lease deadline: the time until which a holder may rely on its lease. The
+//! A lease deadline is the time until which a holder may rely on its lease. The
 //! deadline passes before the lease can expire on any leader's clock. The two clocks need not be
 //! compared:
 //!
@@ -21,7 +21,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd_base::limits::promise_margin;
+use quorumd_base::limits::deadline_margin;
 use quorumd_base::{Instant, LeaseId, Span, mutant};
 
 use super::keepalives::Renewal;
@@ -29,16 +29,16 @@ use crate::state::{Bind, Lease};
 
 /// The lease deadline that is reported to a holder, with the state of the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Promise {
+pub struct LeaseDeadline {
     /// The state of the lease.
-    pub state: PromiseState,
+    pub state: DeadlineState,
     /// Time from now during which nobody else can acquire what the lease protects. Zero if lost.
     pub valid_for: Span,
 }
 
 /// The state of a lease, judged by its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum PromiseState {
+pub enum DeadlineState {
     /// A keepalive was confirmed recently.
     Active,
     /// A confirmation is overdue. The holder may still rely on the lease until the deadline.
@@ -55,8 +55,8 @@ pub enum PromiseState {
 /// - The time from which a deadline counts never moves back.
 /// - A lost bound lease stays lost: its holder was informed, and may have stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Promises {
-    deadlines: BTreeMap<LeaseId, LeaseDeadline>,
+pub struct LeaseDeadlines {
+    countdowns: BTreeMap<LeaseId, Countdown>,
     /// For each host lease: when its last confirmed keepalive was sent, measured before sending.
     hosts: BTreeMap<LeaseId, Instant>,
     /// For each lease that is not lost, a time at or before its next change of state.
@@ -73,7 +73,7 @@ pub struct Promises {
 
 /// What the deadline of one lease is computed from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct LeaseDeadline {
+struct Countdown {
     ttl: Span,
     bind: Bind,
     parent: Option<LeaseId>,
@@ -83,12 +83,12 @@ struct LeaseDeadline {
     /// out, or came before the first deadline was set. The lease may have expired by then, and this
     /// node may not have applied the expiry yet.
     host_before: Option<Instant>,
-    last_state: PromiseState,
+    last_state: DeadlineState,
     /// The time of this lease in `due`.
     due: Instant,
 }
 
-impl LeaseDeadline {
+impl Countdown {
     fn is_bound(&self) -> bool {
         self.bind != Bind::None
     }
@@ -109,7 +109,7 @@ impl LeaseDeadline {
 
 /// Returns the part of a time to live on which a holder may rely.
 pub(super) fn reliable_part(ttl: Span) -> Span {
-    ttl.less(promise_margin(ttl))
+    ttl.less(deadline_margin(ttl))
 }
 
 /// Returns the longest that a time on a caller's clock can take here. NTP may slow that clock by a
@@ -135,21 +135,21 @@ pub(super) fn covered_by(ttl: Span) -> Span {
     ttl.times(5).divided_by(6)
 }
 
-impl Promises {
+impl LeaseDeadlines {
     /// Returns the deadline of a lease at `now`, or `None` if this node has no deadline for it.
-    pub fn promise(&self, lease: LeaseId, now: Instant) -> Option<Promise> {
-        let deadline = self.deadlines.get(&lease)?;
-        let counts_from = self.counts_from(deadline);
-        let lost_from = deadline.lost_from(counts_from);
+    pub fn lease_deadline(&self, lease: LeaseId, now: Instant) -> Option<LeaseDeadline> {
+        let countdown = self.countdowns.get(&lease)?;
+        let counts_from = self.counts_from(countdown);
+        let lost_from = countdown.lost_from(counts_from);
 
-        let is_final = deadline.last_state == PromiseState::Lost || self.lost.contains(&lease);
+        let is_final = countdown.last_state == DeadlineState::Lost || self.lost.contains(&lease);
         if is_final || now >= lost_from {
-            return Some(Promise { state: PromiseState::Lost, valid_for: Span::ZERO });
+            return Some(LeaseDeadline { state: DeadlineState::Lost, valid_for: Span::ZERO });
         }
 
-        let overdue = now >= deadline.at_risk_from(counts_from);
-        let state = if overdue { PromiseState::AtRisk } else { PromiseState::Active };
-        Some(Promise { state, valid_for: lost_from.since(now) })
+        let overdue = now >= countdown.at_risk_from(counts_from);
+        let state = if overdue { DeadlineState::AtRisk } else { DeadlineState::Active };
+        Some(LeaseDeadline { state, valid_for: lost_from.since(now) })
     }
 
     /// Returns the deadline of an unbound lease, if its last renewal was sent at `since` or later.
@@ -158,48 +158,48 @@ impl Promises {
         lease: LeaseId,
         since: Instant,
     ) -> Option<Instant> {
-        let deadline = self.deadlines.get(&lease)?;
-        (deadline.counts_from >= since).then(|| deadline.lost_from(deadline.counts_from))
+        let countdown = self.countdowns.get(&lease)?;
+        (countdown.counts_from >= since).then(|| countdown.lost_from(countdown.counts_from))
     }
 
     /// Returns the number of lease deadlines.
     pub fn len(&self) -> usize {
-        self.deadlines.len()
+        self.countdowns.len()
     }
 
     /// Returns true if there are no lease deadlines.
     pub fn is_empty(&self) -> bool {
-        self.deadlines.is_empty()
+        self.countdowns.is_empty()
     }
 
     /// Sets or extends the deadline of a lease. Its grant or keepalive was sent at `since` or
     /// later. Returns the lease if it is no longer at risk.
     pub(crate) fn keep(&mut self, lease: &Lease, since: Instant) -> Vec<LeaseId> {
         assert!(lease.bind != Bind::Node, "host lease {} must not have a promise", lease.id);
-        match self.deadlines.get(&lease.id) {
-            Some(deadline) if deadline.ttl == lease.ttl => return self.confirm(lease.id, since),
+        match self.countdowns.get(&lease.id) {
+            Some(countdown) if countdown.ttl == lease.ttl => return self.confirm(lease.id, since),
             // The lease got another time to live, which has also started its time again.
             Some(_) => _ = self.end(lease.id),
             None => {}
         }
 
-        let mut deadline = LeaseDeadline {
+        let mut countdown = Countdown {
             ttl: lease.ttl,
             bind: lease.bind,
             parent: lease.parent,
             counts_from: since,
             host_before: lease.parent.and_then(|host| self.hosts.get(&host)).copied(),
-            last_state: PromiseState::Active,
+            last_state: DeadlineState::Active,
             due: since,
         };
-        deadline.due = deadline.at_risk_from(since);
-        mutant!(EarlierHostRenewalCounts, deadline.host_before = None);
+        countdown.due = countdown.at_risk_from(since);
+        mutant!(EarlierHostRenewalCounts, countdown.host_before = None);
 
-        if deadline.is_bound() {
-            *self.ttls.entry(deadline.ttl).or_default() += 1;
+        if countdown.is_bound() {
+            *self.ttls.entry(countdown.ttl).or_default() += 1;
         }
-        self.due.insert((deadline.due, lease.id));
-        self.deadlines.insert(lease.id, deadline);
+        self.due.insert((countdown.due, lease.id));
+        self.countdowns.insert(lease.id, countdown);
         Vec::new()
     }
 
@@ -228,18 +228,18 @@ impl Promises {
 
     /// Keeps the confirmations of the host lease up to `sent` from extending a deadline further.
     fn leave_out(&mut self, lease: LeaseId, sent: Instant) {
-        let Some(&deadline) = self.deadlines.get(&lease) else { return };
+        let Some(&countdown) = self.countdowns.get(&lease) else { return };
 
         // The lease keeps what the earlier confirmations of the host lease have given it.
-        let counts_from = self.counts_from(&deadline);
-        let host_before = deadline.host_before.max(Some(sent));
-        self.deadlines.insert(lease, LeaseDeadline { counts_from, host_before, ..deadline });
+        let counts_from = self.counts_from(&countdown);
+        let host_before = countdown.host_before.max(Some(sent));
+        self.countdowns.insert(lease, Countdown { counts_from, host_before, ..countdown });
     }
 
     /// Marks a bound lease as lost before its deadline. What was reported stays true, because the
     /// lease only expires. Returns false if nothing has changed.
     pub(crate) fn abandon(&mut self, lease: LeaseId) -> bool {
-        if !self.deadlines.get(&lease).is_some_and(LeaseDeadline::is_bound) {
+        if !self.countdowns.get(&lease).is_some_and(Countdown::is_bound) {
             return false;
         }
 
@@ -262,7 +262,7 @@ impl Promises {
 
     /// Returns true if all that was reported about a bound lease has run out.
     pub(crate) fn has_run_out(&self, lease: LeaseId) -> bool {
-        self.lost.contains(&lease) && self.deadlines[&lease].last_state == PromiseState::Lost
+        self.lost.contains(&lease) && self.countdowns[&lease].last_state == DeadlineState::Lost
     }
 
     /// Extends the deadline of one lease, after a keepalive was confirmed that was sent at `sent`.
@@ -271,13 +271,13 @@ impl Promises {
         if self.lost.contains(&lease) {
             return Vec::new();
         }
-        let Some(deadline) = self.deadlines.get_mut(&lease) else { return Vec::new() };
-        deadline.counts_from = deadline.counts_from.max(sent);
+        let Some(countdown) = self.countdowns.get_mut(&lease) else { return Vec::new() };
+        countdown.counts_from = countdown.counts_from.max(sent);
 
         // An unbound lease can come back. It needs a new timer, because a lost lease has none.
-        if deadline.last_state == PromiseState::Lost {
-            deadline.last_state = PromiseState::Active;
-            let from = deadline.at_risk_from(deadline.counts_from);
+        if countdown.last_state == DeadlineState::Lost {
+            countdown.last_state = DeadlineState::Active;
+            let from = countdown.at_risk_from(countdown.counts_from);
             self.schedule(lease, from);
         }
         self.recover(lease, sent)
@@ -287,11 +287,11 @@ impl Promises {
     fn recover(&mut self, lease: LeaseId, sent: Instant) -> Vec<LeaseId> {
         let mut recovered = self.at_risk_below(lease);
         recovered.retain(|&id| {
-            let deadline = self.deadlines[&id];
-            let from = deadline.at_risk_from(self.counts_from(&deadline));
+            let countdown = self.countdowns[&id];
+            let from = countdown.at_risk_from(self.counts_from(&countdown));
             let is_renewed = from > sent;
             if is_renewed {
-                self.set_state(id, PromiseState::Active);
+                self.set_state(id, DeadlineState::Active);
                 self.schedule(id, from);
             }
             is_renewed
@@ -301,14 +301,14 @@ impl Promises {
 
     /// Extends an existing deadline to the one that would be set at `since` for a lease of `ttl`.
     pub(crate) fn prolong(&mut self, lease: LeaseId, since: Instant, ttl: Span) {
-        let more = reliable_part(ttl).less(reliable_part(self.deadlines[&lease].ttl));
+        let more = reliable_part(ttl).less(reliable_part(self.countdowns[&lease].ttl));
         self.confirm(lease, since + more);
     }
 
     /// Returns the leases at risk that a keepalive of `lease` renews: that lease and its children.
     fn at_risk_below(&self, lease: LeaseId) -> Vec<LeaseId> {
         let own_key =
-            self.deadlines.get(&lease).map(|deadline| (deadline.renewed_by(lease), lease));
+            self.countdowns.get(&lease).map(|countdown| (countdown.renewed_by(lease), lease));
         let own = own_key.filter(|key| self.at_risk.contains(key));
 
         // A lease without a parent is listed under itself, and must not be returned twice.
@@ -321,16 +321,16 @@ impl Promises {
     /// one.
     pub(crate) fn end(&mut self, lease: LeaseId) -> bool {
         self.hosts.remove(&lease);
-        let Some(deadline) = self.deadlines.remove(&lease) else { return false };
+        let Some(countdown) = self.countdowns.remove(&lease) else { return false };
 
-        self.at_risk.remove(&(deadline.renewed_by(lease), lease));
-        self.due.remove(&(deadline.due, lease));
+        self.at_risk.remove(&(countdown.renewed_by(lease), lease));
+        self.due.remove(&(countdown.due, lease));
         self.lost.remove(&lease);
-        if deadline.is_bound() {
-            let count = self.ttls.get_mut(&deadline.ttl).expect("every bound lease is counted");
+        if countdown.is_bound() {
+            let count = self.ttls.get_mut(&countdown.ttl).expect("every bound lease is counted");
             *count -= 1;
             if *count == 0 {
-                self.ttls.remove(&deadline.ttl);
+                self.ttls.remove(&countdown.ttl);
             }
         }
         true
@@ -339,8 +339,8 @@ impl Promises {
     /// Removes the deadline of an unbound lease that a claim has shortened since its renewal here,
     /// perhaps through another member. Returns true if there was one.
     pub(crate) fn end_if_shortened(&mut self, lease: &Lease) -> bool {
-        let deadline = self.deadlines.get(&lease.id);
-        deadline.is_some_and(|it| !it.is_bound() && it.ttl > lease.ttl) && self.end(lease.id)
+        let countdown = self.countdowns.get(&lease.id);
+        countdown.is_some_and(|it| !it.is_bound() && it.ttl > lease.ttl) && self.end(lease.id)
     }
 
     /// Updates the state of all leases to `now`. Returns the leases whose state changed.
@@ -353,21 +353,21 @@ impl Promises {
             self.due.pop_first();
 
             // A renewal may have moved the deadline since the timer was set, so compute it again.
-            let deadline = self.deadlines[&id];
-            let counts_from = self.counts_from(&deadline);
-            let at_risk_from = deadline.at_risk_from(counts_from);
-            let lost_from = deadline.lost_from(counts_from);
+            let countdown = self.countdowns[&id];
+            let counts_from = self.counts_from(&countdown);
+            let at_risk_from = countdown.at_risk_from(counts_from);
+            let lost_from = countdown.lost_from(counts_from);
             let state = if now >= lost_from {
-                PromiseState::Lost
+                DeadlineState::Lost
             } else if now >= at_risk_from {
                 self.schedule(id, lost_from);
-                PromiseState::AtRisk
+                DeadlineState::AtRisk
             } else {
                 self.schedule(id, at_risk_from);
-                PromiseState::Active
+                DeadlineState::Active
             };
 
-            if state != deadline.last_state {
+            if state != countdown.last_state {
                 self.set_state(id, state);
                 changed.push(id);
             }
@@ -385,35 +385,35 @@ impl Promises {
         self.ttls.first_key_value().map(|(&ttl, _)| ttl)
     }
 
-    fn set_state(&mut self, id: LeaseId, state: PromiseState) {
-        let deadline = self.deadlines.get_mut(&id).expect("only promises change their state");
-        deadline.last_state = state;
-        if state == PromiseState::Lost && deadline.is_bound() {
+    fn set_state(&mut self, id: LeaseId, state: DeadlineState) {
+        let countdown = self.countdowns.get_mut(&id).expect("only promises change their state");
+        countdown.last_state = state;
+        if state == DeadlineState::Lost && countdown.is_bound() {
             self.lost.insert(id);
         }
 
-        let element = (deadline.renewed_by(id), id);
+        let element = (countdown.renewed_by(id), id);
         match state {
-            PromiseState::AtRisk => self.at_risk.insert(element),
-            PromiseState::Active | PromiseState::Lost => self.at_risk.remove(&element),
+            DeadlineState::AtRisk => self.at_risk.insert(element),
+            DeadlineState::Active | DeadlineState::Lost => self.at_risk.remove(&element),
         };
     }
 
     /// Sets when the lease may change its state next.
     fn schedule(&mut self, id: LeaseId, at: Instant) {
-        let deadline = self.deadlines.get_mut(&id).expect("only promises change their state");
-        self.due.remove(&(deadline.due, id));
-        deadline.due = at;
+        let countdown = self.countdowns.get_mut(&id).expect("only promises change their state");
+        self.due.remove(&(countdown.due, id));
+        countdown.due = at;
         self.due.insert((at, id));
     }
 
     /// Returns the time from which a deadline counts: the last renewal of the lease itself, or a
     /// later one of its host lease that covers it.
-    fn counts_from(&self, deadline: &LeaseDeadline) -> Instant {
-        let host_renewed = deadline.parent.and_then(|parent| self.hosts.get(&parent)).copied();
+    fn counts_from(&self, countdown: &Countdown) -> Instant {
+        let host_renewed = countdown.parent.and_then(|parent| self.hosts.get(&parent)).copied();
         match host_renewed {
-            Some(sent) if Some(sent) > deadline.host_before => deadline.counts_from.max(sent),
-            _ => deadline.counts_from,
+            Some(sent) if Some(sent) > countdown.host_before => countdown.counts_from.max(sent),
+            _ => countdown.counts_from,
         }
     }
 }
@@ -423,7 +423,7 @@ mod tests {
     use quorumd_base::{Instant, LeaseId, Span};
     use quorumd_testkit::caught_by;
 
-    use super::{PromiseState, Promises};
+    use super::{DeadlineState, LeaseDeadlines};
     use crate::replica::tests::cluster::lease_record;
     use crate::state::{Bind, Lease};
 
@@ -435,34 +435,34 @@ mod tests {
         Instant::ZERO + Span::from_millis(millis)
     }
 
-    fn state(promises: &Promises, id: u64, millis: u64) -> PromiseState {
-        promises.promise(LeaseId(id), at(millis)).expect("a promise was made").state
+    fn state(deadlines: &LeaseDeadlines, id: u64, millis: u64) -> DeadlineState {
+        deadlines.lease_deadline(LeaseId(id), at(millis)).expect("a promise was made").state
     }
 
     #[test]
     fn a_promise_ends_a_margin_before_the_lease() {
-        let mut promises = Promises::default();
-        promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
-        assert_eq!(state(&promises, 7, 3_999), PromiseState::Active);
-        assert_eq!(state(&promises, 7, 4_000), PromiseState::AtRisk);
-        assert_eq!(state(&promises, 7, 7_499), PromiseState::AtRisk);
-        assert_eq!(state(&promises, 7, 7_500), PromiseState::Lost, "the margin is a sixteenth");
-        assert_eq!(promises.advance(at(4_000)), vec![LeaseId(7)]);
-        assert_eq!(promises.advance(at(7_499)), vec![]);
-        assert_eq!(promises.advance(at(7_500)), vec![LeaseId(7)]);
+        let mut deadlines = LeaseDeadlines::default();
+        deadlines.keep(&lease(7, Bind::Connection, Some(1)), at(0));
+        assert_eq!(state(&deadlines, 7, 3_999), DeadlineState::Active);
+        assert_eq!(state(&deadlines, 7, 4_000), DeadlineState::AtRisk);
+        assert_eq!(state(&deadlines, 7, 7_499), DeadlineState::AtRisk);
+        assert_eq!(state(&deadlines, 7, 7_500), DeadlineState::Lost, "the margin is a sixteenth");
+        assert_eq!(deadlines.advance(at(4_000)), vec![LeaseId(7)]);
+        assert_eq!(deadlines.advance(at(7_499)), vec![]);
+        assert_eq!(deadlines.advance(at(7_500)), vec![LeaseId(7)]);
     }
 
     #[test]
     fn a_confirmed_host_lease_carries_its_children_and_no_others() {
-        let mut promises = Promises::default();
-        promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
-        promises.keep(&lease(8, Bind::Connection, Some(2)), at(0));
-        assert_eq!(promises.advance(at(5_000)).len(), 2);
-        assert_eq!(promises.confirm_host(LeaseId(1), &[], at(4_500)), vec![LeaseId(7)]);
-        assert_eq!(state(&promises, 7, 5_000), PromiseState::Active);
-        assert_eq!(state(&promises, 8, 5_000), PromiseState::AtRisk);
+        let mut deadlines = LeaseDeadlines::default();
+        deadlines.keep(&lease(7, Bind::Connection, Some(1)), at(0));
+        deadlines.keep(&lease(8, Bind::Connection, Some(2)), at(0));
+        assert_eq!(deadlines.advance(at(5_000)).len(), 2);
+        assert_eq!(deadlines.confirm_host(LeaseId(1), &[], at(4_500)), vec![LeaseId(7)]);
+        assert_eq!(state(&deadlines, 7, 5_000), DeadlineState::Active);
+        assert_eq!(state(&deadlines, 8, 5_000), DeadlineState::AtRisk);
         assert_eq!(
-            promises.advance(at(8_000)),
+            deadlines.advance(at(8_000)),
             vec![LeaseId(8)],
             "only the lease without a confirmed host is lost"
         );
@@ -472,30 +472,30 @@ mod tests {
     fn earlier_confirmation_does_not_renew_a_promise() {
         // A host is partitioned while its lock is granted, and the lock expires. When the host is
         // back, its host lease is confirmed before the host has applied the grant.
-        let mut promises = Promises::default();
-        promises.confirm_host(LeaseId(1), &[], at(9_000));
-        promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
-        assert_eq!(state(&promises, 7, 9_001), PromiseState::Lost);
+        let mut deadlines = LeaseDeadlines::default();
+        deadlines.confirm_host(LeaseId(1), &[], at(9_000));
+        deadlines.keep(&lease(7, Bind::Connection, Some(1)), at(0));
+        assert_eq!(state(&deadlines, 7, 9_001), DeadlineState::Lost);
         // A grant that is not overdue is renewed by later confirmations.
-        promises.keep(&lease(8, Bind::Connection, Some(1)), at(8_000));
-        promises.confirm_host(LeaseId(1), &[], at(10_000));
-        assert_eq!(state(&promises, 8, 17_000), PromiseState::AtRisk);
+        deadlines.keep(&lease(8, Bind::Connection, Some(1)), at(8_000));
+        deadlines.confirm_host(LeaseId(1), &[], at(10_000));
+        assert_eq!(state(&deadlines, 8, 17_000), DeadlineState::AtRisk);
     }
 
     caught_by!(EarlierHostRenewalCounts, earlier_confirmation_does_not_renew_a_promise());
 
     #[test]
     fn lost_promise_is_final_only_for_a_bound_lease() {
-        let mut promises = Promises::default();
-        promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
-        promises.keep(&lease(9, Bind::None, None), at(0));
-        promises.advance(at(8_000));
-        promises.confirm_host(LeaseId(1), &[], at(8_000));
-        promises.confirm(LeaseId(9), at(8_000));
-        assert_eq!(state(&promises, 7, 8_001), PromiseState::Lost);
-        assert_eq!(state(&promises, 9, 8_001), PromiseState::Active);
+        let mut deadlines = LeaseDeadlines::default();
+        deadlines.keep(&lease(7, Bind::Connection, Some(1)), at(0));
+        deadlines.keep(&lease(9, Bind::None, None), at(0));
+        deadlines.advance(at(8_000));
+        deadlines.confirm_host(LeaseId(1), &[], at(8_000));
+        deadlines.confirm(LeaseId(9), at(8_000));
+        assert_eq!(state(&deadlines, 7, 8_001), DeadlineState::Lost);
+        assert_eq!(state(&deadlines, 9, 8_001), DeadlineState::Active);
         assert_eq!(
-            promises.next_deadline(),
+            deadlines.next_deadline(),
             Some(at(12_000)),
             "a revived promise has a timer again"
         );
@@ -503,71 +503,72 @@ mod tests {
 
     #[test]
     fn a_child_that_is_left_out_or_abandoned_is_not_extended() {
-        let mut promises = Promises::default();
-        promises.keep(&lease(7, Bind::Process, Some(1)), at(0));
-        promises.keep(&lease(8, Bind::Process, Some(1)), at(0));
-        promises.confirm_host(LeaseId(1), &[], at(1_000));
-        promises.abandon(LeaseId(8));
-        promises.confirm_host(LeaseId(1), &[LeaseId(7)], at(2_000));
-        assert_eq!(state(&promises, 7, 8_499), PromiseState::AtRisk);
-        assert_eq!(state(&promises, 7, 8_500), PromiseState::Lost);
-        promises.confirm_host(LeaseId(1), &[], at(3_000));
-        assert_eq!(state(&promises, 7, 8_500), PromiseState::AtRisk);
-        assert_eq!(state(&promises, 8, 3_000), PromiseState::Lost);
-        assert_eq!(Vec::from_iter(promises.lost()), [LeaseId(8)]);
-        promises.advance(at(8_499));
-        assert!(!promises.has_run_out(LeaseId(8)), "its holder may still rely on it");
-        promises.advance(at(8_500));
-        assert!(promises.has_run_out(LeaseId(8)));
+        let mut deadlines = LeaseDeadlines::default();
+        deadlines.keep(&lease(7, Bind::Process, Some(1)), at(0));
+        deadlines.keep(&lease(8, Bind::Process, Some(1)), at(0));
+        deadlines.confirm_host(LeaseId(1), &[], at(1_000));
+        deadlines.abandon(LeaseId(8));
+        deadlines.confirm_host(LeaseId(1), &[LeaseId(7)], at(2_000));
+        assert_eq!(state(&deadlines, 7, 8_499), DeadlineState::AtRisk);
+        assert_eq!(state(&deadlines, 7, 8_500), DeadlineState::Lost);
+        deadlines.confirm_host(LeaseId(1), &[], at(3_000));
+        assert_eq!(state(&deadlines, 7, 8_500), DeadlineState::AtRisk);
+        assert_eq!(state(&deadlines, 8, 3_000), DeadlineState::Lost);
+        assert_eq!(Vec::from_iter(deadlines.lost()), [LeaseId(8)]);
+        deadlines.advance(at(8_499));
+        assert!(!deadlines.has_run_out(LeaseId(8)), "its holder may still rely on it");
+        deadlines.advance(at(8_500));
+        assert!(deadlines.has_run_out(LeaseId(8)));
     }
 
     #[test]
     fn late_renewal_looks_only_at_what_it_renews() {
-        let mut promises = Promises::default();
+        let mut deadlines = LeaseDeadlines::default();
         for id in 100..1_100 {
-            promises.keep(&lease(id, Bind::None, None), at(0));
-            promises.keep(&lease(id + 10_000, Bind::Process, Some(id % 10)), at(0));
+            deadlines.keep(&lease(id, Bind::None, None), at(0));
+            deadlines.keep(&lease(id + 10_000, Bind::Process, Some(id % 10)), at(0));
         }
-        assert_eq!(promises.advance(at(5_000)).len(), 2_000, "all are at risk");
-        let looked_at = (100..1_100).map(|id| promises.at_risk_below(LeaseId(id)).len());
+        assert_eq!(deadlines.advance(at(5_000)).len(), 2_000, "all are at risk");
+        let looked_at = (100..1_100).map(|id| deadlines.at_risk_below(LeaseId(id)).len());
         assert_eq!(looked_at.sum::<usize>(), 1_000, "each renews only itself");
-        assert_eq!(promises.at_risk_below(LeaseId(3)).len(), 100, "a host renews its children");
-        assert_eq!(promises.at_risk_below(LeaseId(10_103)), vec![LeaseId(10_103)]);
+        assert_eq!(deadlines.at_risk_below(LeaseId(3)).len(), 100, "a host renews its children");
+        assert_eq!(deadlines.at_risk_below(LeaseId(10_103)), vec![LeaseId(10_103)]);
         for id in 100..1_100 {
-            assert_eq!(promises.confirm(LeaseId(id), at(5_000)), vec![LeaseId(id)]);
+            assert_eq!(deadlines.confirm(LeaseId(id), at(5_000)), vec![LeaseId(id)]);
         }
-        assert_eq!(promises.due.len(), 2_000, "each promise has one timer");
+        assert_eq!(deadlines.due.len(), 2_000, "each promise has one timer");
     }
 
     #[test]
     fn an_ended_promise_leaves_nothing_behind() {
-        let mut promises = Promises::default();
+        let mut deadlines = LeaseDeadlines::default();
         let mut long = lease(9, Bind::None, None);
         long.ttl = Span::from_secs(24 * 3_600);
-        promises.keep(&long, at(0));
-        assert!(promises.end(LeaseId(9)), "there was a promise");
-        assert_eq!(promises.next_deadline(), None);
+        deadlines.keep(&long, at(0));
+        assert!(deadlines.end(LeaseId(9)), "there was a promise");
+        assert_eq!(deadlines.next_deadline(), None);
     }
 
     #[test]
     fn an_old_confirmation_that_arrives_late_moves_nothing_back() {
-        let mut promises = Promises::default();
-        promises.keep(&lease(9, Bind::None, None), at(5_000));
-        promises.confirm(LeaseId(9), at(1_000));
-        let promise = promises.promise(LeaseId(9), at(5_000)).expect("a promise was made");
-        assert_eq!(promise.valid_for, Span::from_millis(7_500));
+        let mut deadlines = LeaseDeadlines::default();
+        deadlines.keep(&lease(9, Bind::None, None), at(5_000));
+        deadlines.confirm(LeaseId(9), at(1_000));
+        let lease_deadline =
+            deadlines.lease_deadline(LeaseId(9), at(5_000)).expect("a promise was made");
+        assert_eq!(lease_deadline.valid_for, Span::from_millis(7_500));
     }
 
     #[test]
     fn the_shortest_time_to_live_follows_what_is_kept() {
-        let mut promises = Promises::default();
-        promises.keep(&lease(7, Bind::Connection, Some(1)), at(0));
+        let mut deadlines = LeaseDeadlines::default();
+        deadlines.keep(&lease(7, Bind::Connection, Some(1)), at(0));
         let mut short = lease(8, Bind::Connection, Some(1));
         short.ttl = Span::from_secs(2);
-        promises.keep(&short, at(0));
-        assert_eq!(promises.shortest_bound_ttl(), Some(Span::from_secs(2)));
-        assert!(promises.end(LeaseId(8)), "there was a promise");
-        assert_eq!(promises.shortest_bound_ttl(), Some(Span::from_secs(8)));
-        assert!(!promises.end(LeaseId(8)), "the promise has already ended");
+        deadlines.keep(&short, at(0));
+        assert_eq!(deadlines.shortest_bound_ttl(), Some(Span::from_secs(2)));
+        assert!(deadlines.end(LeaseId(8)), "there was a promise");
+        assert_eq!(deadlines.shortest_bound_ttl(), Some(Span::from_secs(8)));
+        assert!(!deadlines.end(LeaseId(8)), "the promise has already ended");
     }
 }
