@@ -102,8 +102,14 @@ mutations! {
     CompactionDropsLiveValue,
     /// A conditional write ignores its condition.
     ConditionIgnored,
+    /// A blank node creates a cluster from consents that it has collected while it still listened.
+    ConsentFromListeningCounts,
     /// A blank node that consents to another's request still creates a cluster of its own.
     ConsentKeepsOwnConsents,
+    /// A blank node creates a cluster from consents that it has collected before a pause.
+    ConsentOutlastsPause,
+    /// A node that has created a cluster consents to another one while it loads.
+    CreatorStillConsents,
     /// Two voters whose pre-votes cross both become candidates.
     CrossingPreVotesTie,
     /// The log is cut up to what all members had before a new member was added.

@@ -106,7 +106,10 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
     (Mutation::CandidateDropsLateVote, Lean::Slow),
     (Mutation::CatchUpLosesLog, Lean::Snapshots),
     (Mutation::CommitLostAtStop, Lean::Lives),
+    (Mutation::ConsentFromListeningCounts, Lean::Forming),
     (Mutation::ConsentKeepsOwnConsents, Lean::Forming),
+    (Mutation::ConsentOutlastsPause, Lean::Forming),
+    (Mutation::CreatorStillConsents, Lean::Forming),
     (Mutation::CrossingPreVotesTie, Lean::Slow),
     (Mutation::DaemonEndsReportedLease, Lean::Leases),
     (Mutation::ElectionForgetsAges, Lean::Damage),
@@ -155,6 +158,8 @@ const LEANING_ERRORS: &[(Mutation, Lean)] = &[
 
 /// Largest number of seeds that are tried for one error by default.
 const SEEDS: u64 = 60;
+/// The same for runs without logs, each of which costs a hundredth of another.
+const FORMING_SEEDS: u64 = 100 * SEEDS;
 
 /// The first failure that an error caused, and the number of seeds tried until then.
 struct Found {
@@ -203,7 +208,8 @@ fn long_mutations_are_found() {
     let started = Instant::now();
     let results = on_all_cores(&wanted, |&mutation| {
         let lean = lean.unwrap_or_else(|| lean_for(mutation));
-        let found = find_failing_seed(mutation, lean, 1..=budget.unwrap_or(SEEDS));
+        let seeds = if lean == Lean::Forming { FORMING_SEEDS } else { SEEDS };
+        let found = find_failing_seed(mutation, lean, 1..=budget.unwrap_or(seeds));
         show(mutation, lean, &found);
         ((mutation, found), false)
     });

@@ -1,7 +1,7 @@
 //! [`Bootstrap`]: decides what a blank node sends, what it responds, and when it has a cluster.
 
+use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use quorumd_base::{Feature, Instant, Rng, mutant};
 
@@ -110,6 +110,7 @@ impl Bootstrap {
 
     /// Notes that this node has a cluster. It consents to no other while it loads.
     pub fn end(&mut self) {
+        mutant!(CreatorStillConsents, return);
         self.has_cluster = true;
     }
 
@@ -232,6 +233,14 @@ impl Bootstrap {
             return Decision::Refuse(refusal);
         }
 
+        if self.responses.are_overdue(now.instant) {
+            mutant!(ConsentOutlastsPause, return self.create(now));
+            self.responses.discard_consents();
+        }
+        self.create(now)
+    }
+
+    fn create(&mut self, now: Now) -> Decision {
         let mut rng = self.rng.fork();
         let Some(founders) = self.founders(now.instant) else { return self.give_up_or_wait() };
         let request = self.request.as_ref().map(|request| request.beginning);
@@ -271,8 +280,11 @@ impl Bootstrap {
     /// Returns the listed members that have consented, unless somebody may still object. A former
     /// voter that is not listed need not respond, because its host may be gone for good.
     fn consents(&self, now: Instant) -> Option<BTreeMap<&str, &Profile>> {
+        // While it listens, this node refuses requests without discarding what it has collected.
+        let since = self.signs.quiet_from;
+        mutant!(ConsentFromListeningCounts, let since = Instant::ZERO);
         let mut consents = BTreeMap::new();
-        for (name, response) in self.responses.current() {
+        for (name, response) in self.responses.current(since) {
             match response? {
                 Ok(HelloAnswer::Blank { profile }) if self.is_consent(name, profile) => {
                     consents.insert(name, profile);
@@ -301,7 +313,8 @@ impl Bootstrap {
             return Some(BootstrapRefusal::NewHost);
         }
 
-        let objection = self.responses.current().find_map(|(name, response)| match response? {
+        let responses = || self.responses.current(Instant::ZERO);
+        let objection = responses().find_map(|(name, response)| match response? {
             Ok(HelloAnswer::Refused(Format | Incarnation | Removed | Unknown)) => {
                 Some(BootstrapRefusal::HasData(name.to_owned()))
             }
@@ -310,7 +323,7 @@ impl Bootstrap {
             }
             _ => None,
         });
-        let all_have_responded = self.responses.current().all(|(_, response)| response.is_some());
+        let all_have_responded = responses().all(|(_, response)| response.is_some());
         objection.or(match request.dialer.as_ref().filter(|_| all_have_responded) {
             Some(Obstacle::Member(name)) => Some(BootstrapRefusal::HasData(name.clone())),
             Some(Obstacle::Stranger(ip)) => Some(BootstrapRefusal::Stranger(*ip)),

@@ -92,6 +92,18 @@ fn the_first_new_voter_creates_the_cluster_once_all_members_have_responded_or_di
 }
 
 #[test]
+fn a_new_host_no_longer_counts_on_a_member_to_whose_request_it_has_consented() {
+    let mut first = Node::new("b", StartMode::New);
+    first.greet(|name| consent(name).filter(|_| name != "d"));
+
+    let mut requester = Node::new("c", StartMode::Unknown);
+    requester.0.request(Beginning::Backup, requester.1);
+    first.dialed("c", requester.0.greetings(requester.now()).remove(0).own);
+    first.dialed("d", blank("d"));
+    assert_eq!(first.0.decide(first.now()), Decision::Wait);
+}
+
+#[test]
 fn a_node_that_a_member_has_dialed_creates_nothing() {
     let mut first = Node::new("b", StartMode::New);
     first.dialed("x", Profile { state: member_state(), ..blank("x") });

@@ -1,12 +1,15 @@
 //! Says what a starting node waits for, and what an operator can do about it. It decides nothing.
 
+use core::net::IpAddr;
 use std::fmt;
-use std::net::IpAddr;
 
 use quorumd_base::Instant;
 
 use super::{Bootstrap, StartMode};
 use crate::wire::{HelloAnswer, HelloRefusal};
+
+const NOT_READY: &str = "it is starting, has heard of another cluster, or runs an older version: \
+                         see `quorumctl status` there";
 
 /// The phase of a node's start, with what the node waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -300,13 +303,13 @@ impl Bootstrap {
 
     /// Returns what an operator's request waits for.
     pub fn missing_for_request(&self) -> String {
-        let (mut consenting, mut missing) = (Vec::new(), Vec::new());
-        for (name, response) in self.responses.latest() {
+        let (mut consenting, mut objecting, mut missing) = (Vec::new(), Vec::new(), Vec::new());
+        for (name, response) in self.responses.current(Instant::ZERO) {
+            let Some(response) = response else { continue };
             let reason = match response {
                 Ok(HelloAnswer::Refused(HelloRefusal::NotReady)) => {
-                    "it is starting, has heard of another cluster, or runs an older version: see \
-                     `quorumctl status` there"
-                        .to_owned()
+                    objecting.push((name, NOT_READY.to_owned()));
+                    continue;
                 }
                 _ if !self.seeds.contains_key(name) => continue,
                 Ok(HelloAnswer::Blank { profile }) if self.is_consent(name, profile) => {
@@ -325,11 +328,14 @@ impl Bootstrap {
             missing.push((name, reason));
         }
 
+        // One address of a name is enough for its consent.
         missing.retain(|(name, _)| !consenting.contains(name));
+        missing.append(&mut objecting);
+        missing.sort();
         let missing = Vec::from_iter(missing.iter().map(|(name, why)| format!("{name} ({why})")));
         if !missing.is_empty() {
             format!("all voters must be up and empty; waiting for {}", missing.join(", "))
-        } else if self.responses.is_complete() {
+        } else if self.responses.current(Instant::ZERO).all(|(_, response)| response.is_some()) {
             "this node is still listening for members of an earlier cluster".to_owned()
         } else {
             "not all other voters have responded".to_owned()

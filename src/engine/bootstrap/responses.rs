@@ -1,7 +1,7 @@
 //! [`Responses`]: the hellos that a blank node sends, and the latest response from each address.
 //!
 //! Each address is dialed again after its own attempt has ended, so a host that is gone delays no
-//! other. A response is therefore at most one pause and one timeout old.
+//! other. While the process runs, a response is therefore at most one pause and one timeout old.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +22,12 @@ pub struct Greeting {
     pub address: String,
     /// What this node says about itself.
     pub own: Profile,
+    sent: Sent,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    at: Instant,
     generation: u64,
 }
 
@@ -39,8 +45,8 @@ pub(super) type Response = Result<HelloAnswer, DialError>;
 #[derive(Debug, Default)]
 struct Contact {
     is_dialed: bool,
-    /// The last response, and the generation in which its hello was sent.
-    last: Option<(Response, u64)>,
+    /// The last response, and when its hello was sent.
+    last: Option<(Response, Sent)>,
 }
 
 #[derive(Debug)]
@@ -81,18 +87,19 @@ impl Responses {
         self.next_hellos = now + self.pause;
         self.pause = self.pause.times(2).min(PAUSE_MAX);
 
+        let sent = Sent { at: now, generation: self.generation };
         let mut greetings = Vec::new();
         for ((name, address), contact) in &mut self.contacts {
             if !std::mem::replace(&mut contact.is_dialed, true) {
                 let (name, address, own) = (name.clone(), address.clone(), own.clone());
-                greetings.push(Greeting { name, address, own, generation: self.generation });
+                greetings.push(Greeting { name, address, own, sent });
             }
         }
         greetings
     }
 
     pub(super) fn record(&mut self, greeting: Greeting, response: Response) {
-        let contact = Contact { is_dialed: false, last: Some((response, greeting.generation)) };
+        let contact = Contact { is_dialed: false, last: Some((response, greeting.sent)) };
         self.contacts.insert((greeting.name, greeting.address), contact);
     }
 
@@ -102,12 +109,22 @@ impl Responses {
         all.filter_map(|((name, _), contact)| Some((name.as_str(), &contact.last.as_ref()?.0)))
     }
 
-    /// Returns each contact, with its response to a hello since consents were last discarded.
-    pub(super) fn current(&self) -> impl Iterator<Item = (&str, Option<&Response>)> {
-        self.contacts.iter().map(|((name, _), contact)| {
-            let last = contact.last.as_ref().filter(|(_, sent_in)| *sent_in == self.generation);
+    /// Returns each contact, with its response to a hello that was sent at `since` or later, and
+    /// after consents were last discarded.
+    pub(super) fn current(
+        &self,
+        since: Instant,
+    ) -> impl Iterator<Item = (&str, Option<&Response>)> {
+        let counts = move |sent: &Sent| sent.generation == self.generation && sent.at >= since;
+        self.contacts.iter().map(move |((name, _), contact)| {
+            let last = contact.last.as_ref().filter(|(_, sent)| counts(sent));
             (name.as_str(), last.map(|(response, _)| response))
         })
+    }
+
+    /// Returns true if the hellos are so late that this process must have been paused.
+    pub(super) fn are_overdue(&self, now: Instant) -> bool {
+        now > self.next_hellos + PAUSE_MAX
     }
 
     /// Returns true if an attempt has ended for each contact.

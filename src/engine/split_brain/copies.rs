@@ -11,8 +11,8 @@
 //!   (`peer/originals.rs`). The original may just be down, so it is enough that another voter runs
 //!   twice: at its former IP address, and where its name leads now.
 
+use core::net::IpAddr;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 use quorumd_base::Boot;
 

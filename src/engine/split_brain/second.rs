@@ -9,8 +9,8 @@
 //!
 //! All other clusters only report such dialers.
 
+use core::net::IpAddr;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::time::Duration;
 
 use quorumd_base::{Epoch, WallMillis};

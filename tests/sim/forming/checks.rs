@@ -7,8 +7,8 @@ use quorumd_engine::wire::Genesis;
 use super::world::{Host, SECOND, World};
 use crate::ensure;
 
-/// After this time, all other voters know of a request, or no longer count on a consent.
-const REQUEST_KNOWN_AFTER: u64 = 6 * SECOND;
+/// A consent is outdated after this time: a pause between two hellos, and two timeouts.
+const CONSENT_AGE_MAX: u64 = 5 * SECOND;
 /// An empty node listens for this long.
 const LISTEN: u64 = 4 * SECOND;
 pub const YOUNG_FOR: u64 = 600 * SECOND;
@@ -32,8 +32,6 @@ impl World {
     }
 
     pub fn check_creation(&self, creator: usize, genesis: &Genesis) {
-        let founders = self.hosts.iter().filter(|it| genesis.membership.contains(it.volume.node));
-        let founders = Vec::from_iter(founders);
         let daemon = self.hosts[creator].daemon.as_ref().expect("it runs");
 
         let mut earlier = self.clusters.values();
@@ -46,14 +44,20 @@ impl World {
         });
         ensure!(is_unreached, "no_second_cluster", "a member reaches host {creator}");
 
-        let is_restore = |host: &&Host| {
-            let request = host.daemon.as_ref().and_then(|daemon| daemon.request);
-            matches!(request, Some((Beginning::Backup, at)) if self.now - at > REQUEST_KNOWN_AFTER)
+        let is_current = self.hosts[creator].names.values().all(|host| {
+            let volume = &self.hosts[*host].volume;
+            genesis.membership.contains(volume.node) || self.now - volume.created <= CONSENT_AGE_MAX
+        });
+        ensure!(is_current, "consents_are_current", "a founder has long had another volume");
+
+        let still_waits = |(host, at): (usize, u64)| {
+            let request = self.hosts[host].daemon.as_ref().and_then(|daemon| daemon.request);
+            request == Some((Beginning::Backup, at))
         };
-        let overtakes = !genesis.awaits_restore && founders.iter().any(is_restore);
+        let overtakes = !genesis.awaits_restore && daemon.heard_restore.is_some_and(still_waits);
         ensure!(!overtakes, "restore_wins", "an empty cluster has overtaken a restore");
 
-        let has_mode = |mode: StartMode| founders.iter().any(|host| host.mode == mode);
+        let has_mode = |mode: StartMode| self.hosts.iter().any(|host| host.mode == mode);
         let wanted = match daemon.request {
             Some((beginning, _)) => Some(beginning),
             None if has_mode(StartMode::Never) => None,

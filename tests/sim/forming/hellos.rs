@@ -4,18 +4,21 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use quorumd_base::NodeId;
-use quorumd_engine::bootstrap::{Decision, DialError, Greeting};
+use quorumd_engine::bootstrap::{Beginning, Decision, DialError, Greeting};
 use quorumd_engine::split_brain::copies;
 use quorumd_engine::split_brain::replaced::{Facts, Verdict};
 use quorumd_engine::split_brain::rivals::Age;
 use quorumd_engine::split_brain::second::{Declared, DeclaredVerdict};
-use quorumd_engine::wire::{Hello, HelloAnswer, HelloRefusal, LinkClass, Overlap, Profile};
+use quorumd_engine::wire::{
+    Genesis, Hello, HelloAnswer, HelloRefusal, LinkClass, Overlap, Profile,
+};
 
 use super::world::{Daemon, SECOND, World};
 
 /// The longest time that a hello or a response takes.
 const DELAY_MAX: u64 = 900;
 const TIMEOUT: u64 = 2 * SECOND;
+const LOAD_MAX: u64 = 3 * SECOND;
 
 enum Purpose {
     Bootstrap(Greeting),
@@ -44,15 +47,31 @@ impl World {
     pub fn run_daemons(&mut self) {
         self.deliver();
         for host in 0..self.hosts.len() {
-            if self.hosts[host].daemon.is_none() {
-                continue;
-            }
-            match self.cluster_of(host) {
-                None => self.run_blank_node(host),
-                Some(_) if self.now.is_multiple_of(SECOND) => self.run_member(host),
-                Some(_) => {}
+            let Some(daemon) = self.hosts[host].daemon.as_ref() else { continue };
+            match (self.hosts[host].volume.genesis.as_ref(), daemon.loaded_at) {
+                _ if self.is_paused(host) => {}
+                (None, _) => self.run_blank_node(host),
+                (Some(genesis), Some(loaded_at)) if loaded_at <= self.now => {
+                    self.store(host, genesis.clone());
+                    self.daemon(host).loaded_at = None;
+                }
+                (Some(_), None) if self.now.is_multiple_of(SECOND) => self.run_member(host),
+                (Some(_), _) => {}
             }
         }
+    }
+
+    fn is_paused(&self, host: usize) -> bool {
+        self.hosts[host].daemon.as_ref().is_some_and(|daemon| self.now < daemon.paused_until)
+    }
+
+    /// Makes the identity of a cluster durable on a blank node, which then loads for a while.
+    fn enter_cluster(&mut self, host: usize, genesis: Genesis) {
+        let loaded_at = self.now + self.rng.below(LOAD_MAX);
+        self.hosts[host].volume.genesis = Some(genesis);
+        let daemon = self.daemon(host);
+        daemon.bootstrap.end();
+        (daemon.request, daemon.loaded_at) = (None, Some(loaded_at));
     }
 
     pub fn daemon(&mut self, host: usize) -> &mut Daemon {
@@ -64,15 +83,13 @@ impl World {
         match self.daemon(host).bootstrap.decide(now) {
             Decision::Adopt(genesis) => {
                 self.log(host, format_args!("adopts {}", genesis.cluster));
-                self.store(host, genesis);
-                self.daemon(host).request = None;
+                self.enter_cluster(host, genesis);
             }
             Decision::Create(genesis) => {
                 self.log(host, format_args!("creates {}", genesis.cluster));
                 self.check_creation(host, &genesis);
                 self.add_cluster(host, genesis.clone(), genesis.first_state().epoch());
-                self.store(host, genesis);
-                self.daemon(host).request = None;
+                self.enter_cluster(host, genesis);
                 self.report.count("clusters created", 1);
             }
             Decision::Refuse(refusal) => {
@@ -232,6 +249,10 @@ impl World {
     fn deliver(&mut self) {
         let now = self.now;
         for mut dial in Vec::from_iter(self.dials.extract_if(.., |dial| dial.due <= now)) {
+            if dial.outcome.is_some() && self.is_paused(dial.from) {
+                self.dials.push(dial);
+                continue;
+            }
             if self.hosts[dial.from].daemon.is_none() {
                 continue;
             }
@@ -241,7 +262,13 @@ impl World {
             }
 
             let (from, to) = (&self.hosts[dial.from], &self.hosts[dial.to]);
-            let arrives = to.daemon.is_some() && to.side == from.side;
+            let arrives = to.daemon.is_some() && to.side == from.side && !self.is_paused(dial.to);
+            if let Some((Beginning::Backup, at)) = from.daemon.as_ref().and_then(|it| it.request)
+                && arrives
+                && dial.hello.profile.has_request
+            {
+                self.daemon(dial.to).heard_restore = Some((dial.from, at));
+            }
             let response = arrives.then(|| self.respond(dial.to, &dial.hello));
             let may_be_lost = matches!(dial.purpose, Purpose::Bootstrap(_));
             let response = response.filter(|_| !(may_be_lost && self.rng.chance(self.loss, 100)));

@@ -44,7 +44,13 @@ impl World {
         for host in all.clone() {
             self.hosts[host].mode = modes[self.rng.below(mix) as usize].clone();
         }
-        self.disturb(all.clone(), 30 * SECOND);
+        let before_loss = self.rng.below(20 * SECOND);
+        self.disturb(all.clone(), before_loss);
+        if self.clusters.is_empty() && self.rng.chance(1, 2) {
+            self.stop(all.end - 1);
+            self.hosts[all.end - 1].volume = self.new_volume();
+        }
+        self.disturb(all.clone(), 20 * SECOND);
 
         // An operator repeats a request that was refused in favour of another one.
         let needs_request = self.hosts.iter().any(|host| host.mode == StartMode::Never);
@@ -106,6 +112,7 @@ impl World {
 
         ensure!(self.serves(first), "first_cluster_serves", "it has yielded to a newer one");
         let Some(second) = self.cluster_of(new.start) else {
+            ensure!(stale_for < SETTLES_WITHIN, "settles", "the new hosts have formed no cluster");
             return self.report.count("second clusters prevented", 1);
         };
         if stale_for < YOUNG_FOR {
@@ -241,6 +248,7 @@ impl World {
                 36..46 => self.hosts[host].side = 0,
                 46 if faults > 0 => self.stop(host),
                 47 if faults > 1 => self.hosts[host].side = 1,
+                48 if faults > 0 => self.pause_if_blank(host),
                 _ => {}
             }
             self.pass(TICK);
@@ -250,6 +258,13 @@ impl World {
         for host in hosts {
             self.hosts[host].side = 0;
             self.start(host);
+        }
+    }
+
+    fn pause_if_blank(&mut self, host: usize) {
+        if self.cluster_of(host).is_none() && self.hosts[host].daemon.is_some() {
+            self.log(host, "is paused");
+            self.daemon(host).paused_until = self.now + self.rng.below(12 * SECOND);
         }
     }
 

@@ -60,6 +60,12 @@ pub struct Daemon {
     pub taken: BTreeSet<String>,
     /// Since when the members of some cluster reach this blank node without a gap.
     pub reached_since: Option<u64>,
+    /// The host and the start of the last restore whose hello has arrived.
+    pub heard_restore: Option<(usize, u64)>,
+    /// Until then, the process is stopped.
+    pub paused_until: u64,
+    /// Set while it has stored its cluster, but still responds as a blank node: when that ends.
+    pub loaded_at: Option<u64>,
 }
 
 pub struct Host {
@@ -193,6 +199,9 @@ impl World {
             inquiry: Inquiry::default(),
             taken: BTreeSet::new(),
             reached_since: None,
+            heard_restore: None,
+            paused_until: 0,
+            loaded_at: None,
         });
     }
 
@@ -250,7 +259,8 @@ impl World {
         let members = &self.clusters[&cluster].genesis.membership;
         let is_active = |index: &usize| {
             let Host { volume, daemon, is_copy, side: own_side, .. } = &self.hosts[*index];
-            let takes_part = daemon.is_some() && !is_copy && !volume.is_replaced;
+            let has_loaded = daemon.as_ref().is_some_and(|it| it.loaded_at.is_none());
+            let takes_part = has_loaded && !is_copy && !volume.is_replaced;
             let is_member =
                 self.cluster_of(*index) == Some(cluster) && members.contains(volume.node);
             takes_part && is_member && *own_side == side

@@ -117,8 +117,8 @@ fn declared_reason(name: &str) -> String {
     )
 }
 
-/// Records why the cluster is blocked. Returns false if that has failed, as when the record has been
-/// written since it was `seen`.
+/// Records why the cluster is blocked. Returns false if that has failed, as when the record has
+/// been written since it was `seen`.
 async fn block(node: &Node, seen: Stored<Drained>, reason: String) -> bool {
     let Stored { record: mut drained, revision } = seen;
     drained.split = Some(reason.clone());

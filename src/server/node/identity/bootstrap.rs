@@ -48,6 +48,12 @@ impl BlankNode<'_> {
             };
 
             let abandoned = request.as_ref().map(Request::abandoned);
+            let abandoned = async {
+                match abandoned {
+                    Some(abandoned) => abandoned.await,
+                    None => pending().await,
+                }
+            };
             tokio::select! {
                 Some(Ok((greeting, response))) = dials.join_next() => {
                     self.peer_auth.bootstrap().greeted(greeting, response);
@@ -57,7 +63,7 @@ impl BlankNode<'_> {
                     self.peer_auth.bootstrap().request(next.beginning, Clock.instant());
                     request = Some(next);
                 }
-                () = async { match abandoned { Some(it) => it.await, None => pending().await } } => {
+                () = abandoned => {
                     withdraw(&mut self.peer_auth.bootstrap(), &mut request);
                 }
                 () = self.peer_auth.blank_node_dialed.notified() => {}

@@ -174,7 +174,7 @@ fn a_rebuilt_cluster_obeys_the_pauses_and_drains_of_its_backup_and_a_running_one
     assert!(said.contains("q1 is drained in the backup, but not"), "{said}");
 }
 
-/// Stores the record with which a second cluster of 0.8.0 blocks itself, and a drain of another host.
+/// Stores the record with which 0.8.0 blocks a second cluster, and a drain of another host.
 fn block(node: &Node) {
     let record = r#"{"hosts": {"q1": 1, "other": 2}, "split": "run `quorumctl undrain q1`"}"#;
     node.put("_drained/hosts", record).expect(201);
