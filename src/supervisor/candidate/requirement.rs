@@ -40,7 +40,7 @@ pub enum Requirement {
     KeyIs { key: Bytes, value: Option<String> },
     /// Nobody has paused this name.
     NotPaused(Bytes),
-    /// This host is not drained.
+    /// This host is not drained, and its cluster is not blocked.
     NotDrained,
     /// Nobody moves this service to another host.
     NotMovedAway(ServiceId),

@@ -1,6 +1,6 @@
-//! Decides whether a drain or a move keeps a service from a host.
+//! Decides whether a drain, a move or a block keeps a service from a host.
 //!
-//! Both only make hosts leave the queue. The lock still decides who runs the service, so a
+//! They only make hosts leave the queue. The lock still decides who runs the service, so a
 //! supervisor that learns of them late, or never, cannot cause a second holder.
 
 use quorumd_base::mutant;
@@ -27,6 +27,10 @@ impl Placement {
     /// Returns why the service may not run on `host`.
     pub fn obstacle(&self, host: &str) -> Option<String> {
         mutant!(PlacementIgnored, return None);
+        // A second cluster renews no lease either, but its work must not wait for that.
+        if let Some(reason) = &self.drained.split {
+            return Some(reason.clone());
+        }
         Some(Exclusion::of(host, None, &self.drained, self.moves_to.as_deref())?.describe("it"))
     }
 }

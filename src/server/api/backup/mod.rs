@@ -29,7 +29,7 @@ use quorumd_support::os::{millis_since_1970, random_u64};
 
 use crate::api::context::Context;
 use crate::api::context::page::{count_keys, read_page};
-use crate::api::rights::gate::{self, Purpose};
+use crate::api::rights::gate;
 use crate::enroll::end_split_block;
 use crate::host::RequiredRight;
 use crate::node::{Clock, Consistency};
@@ -101,7 +101,7 @@ pub(super) async fn reserve(context: &Context, account: &Account) -> Result<Room
 pub(super) async fn collect(context: &Context) -> Result<(Collected, StoreVersion), ApiError> {
     // An empty backup would push a good one out of its directory.
     if context.node.view().machine.awaits_restore() {
-        gate::check(context, Purpose::Application).await?;
+        gate::check_open(&context.node, &gate::settled(context).await)?;
     }
 
     let mut query = RangeQuery {

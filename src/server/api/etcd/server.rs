@@ -270,7 +270,8 @@ async fn check_available(call: &Call, method: &Method) -> Result<(), Fault> {
     call.check_leader().await?;
     let service = method.path.split('/').next();
     if !matches!(service, Some("auth" | "cluster" | "health" | "maintenance")) {
-        gate::check(&call.context, Purpose::Application).await?;
+        // Clients make their locks from leases and transactions.
+        gate::check(&call.context, Purpose::Grant).await?;
     }
     Ok(())
 }

@@ -48,7 +48,7 @@ pub(super) fn alive() -> Response<Body> {
 /// `GET /readyz`: succeeds if there is a leader and this node has caught up with it.
 pub(super) async fn readyz(context: &Context, _: ApiRequest) -> ApiResult {
     check_ready(&context.node.status())?;
-    gate::check(context, Purpose::Application).await?;
+    gate::check(context, Purpose::Grant).await?;
     Ok(text("ready\n", HeaderValue::from_static("text/plain; charset=utf-8")))
 }
 

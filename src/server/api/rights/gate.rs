@@ -1,10 +1,15 @@
 //! Refuses requests while the [`Gate`] is closed. No handler needs to know why it is.
 //!
-//! Operators must be able to open the gate, so it stops administration only in an old format.
+//! | gate | administration | keys of applications | new holders | lists, releases, leases |
+//! |---|---|---|---|---|
+//! | `OldFormat` | refused | refused | refused | refused |
+//! | `AwaitsRestore` | served | refused | refused | refused, because the store is still empty |
+//! | `Blocked` | served | refused | refused | served, so that holders can end in order |
+//!
 //! Root's programs are applications too: the request decides what counts as administration, and not
 //! only the caller.
 
-use quorumd_base::Span;
+use quorumd_base::{KeyRange, Span, is_activity_record};
 use quorumd_engine::replica::{Gate, RequestError};
 
 use crate::api::context::Context;
@@ -20,45 +25,54 @@ const CATCH_UP_WITHIN: Span = Span::from_secs(1);
 /// What a request is for.
 #[derive(Clone, Copy)]
 pub(crate) enum Purpose<'a> {
-    /// It changes or shows the cluster itself.
+    /// It changes or shows the cluster itself, or the state of its services.
     Administration,
-    /// It reports on services, or lists them.
-    Supervision,
     /// It is administration if this caller is an administrator: drains and pauses are keys, and
     /// their commands list the holders. [`check_keys`] refuses the keys of applications.
     Mixed(&'a Subject),
-    /// It uses keys, locks or leases.
+    /// It reads or changes what applications have, but makes nobody a holder.
     Application,
+    /// It may make somebody a holder.
+    Grant,
 }
 
 /// Fails if the gate is closed for this purpose.
 pub(crate) async fn check(context: &Context, purpose: Purpose<'_>) -> Result<(), ApiError> {
     let gate = match (purpose, context.node.gate()) {
-        (Purpose::Administration | Purpose::Supervision, Gate::OldFormat(_)) => {
-            current(&context.node).await
-        }
-        (Purpose::Administration | Purpose::Supervision, _) => return Ok(()),
-        (Purpose::Mixed(_) | Purpose::Application, _) => settled(context).await,
+        (Purpose::Administration, Gate::OldFormat(_)) => current(&context.node).await,
+        (Purpose::Administration, gate) => gate,
+        _ => settled(context).await,
     };
 
-    let is_exempt = || match purpose {
-        Purpose::Administration | Purpose::Supervision => true,
-        Purpose::Mixed(subject) => context.may(subject, RequiredRight::Admin),
-        Purpose::Application => false,
+    let passes = match (&gate, purpose) {
+        (Gate::Open, _) => true,
+        (Gate::OldFormat(_), _) | (_, Purpose::Grant) => false,
+        (Gate::Blocked(_), _) | (Gate::AwaitsRestore, Purpose::Administration) => true,
+        (Gate::AwaitsRestore, Purpose::Mixed(subject)) => {
+            context.may(subject, RequiredRight::Admin)
+        }
+        (Gate::AwaitsRestore, Purpose::Application) => false,
     };
-    match gate {
-        Gate::Blocked(_) | Gate::AwaitsRestore if is_exempt() => Ok(()),
-        gate => check_open(&context.node, &gate),
-    }
+    if passes { Ok(()) } else { check_open(&context.node, &gate) }
 }
 
 /// Refuses access to the keys of applications while the gate is closed.
 pub(super) fn check_keys(node: &Node, wanted: &[RequiredRight]) -> Result<(), ApiError> {
-    let is_of_application = |right: &RequiredRight| match right {
-        RequiredRight::Read(range) | RequiredRight::Write(range) => !range.has_reserved(),
+    let gate = node.gate();
+    let is_refused = |right: &RequiredRight| match right {
+        RequiredRight::Read(range) | RequiredRight::Write(range) if range.has_reserved() => false,
+        // A backup brings the records of jobs. In a blocked cluster, a job reads its own and skips.
+        RequiredRight::Read(KeyRange::Key(key)) if matches!(gate, Gate::Blocked(_)) => {
+            !is_activity_record(key)
+        }
+        RequiredRight::Read(_) | RequiredRight::Write(_) => true,
         _ => false,
     };
-    if wanted.iter().any(is_of_application) { check_open(node, &node.gate()) } else { Ok(()) }
+    if gate != Gate::Open && wanted.iter().any(is_refused) {
+        check_open(node, &gate)
+    } else {
+        Ok(())
+    }
 }
 
 /// Returns the gate, once a new node knows whether it has started a second cluster.

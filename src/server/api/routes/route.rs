@@ -41,13 +41,12 @@ pub enum Access {
     Rescue,
     /// Everybody who may connect, at any time.
     Anyone,
-    /// Everybody whom the access rules allow to use the names in the request, while the gate is
-    /// open. The handler checks the rules, because only the handler knows these names.
+    /// Everybody whom the access rules allow to use the names in the request. The handler checks
+    /// the rules, because only the handler knows these names.
     Rules,
-    /// Like `Rules`, but administrators pass a closed gate, because their commands need the route.
+    /// Like `Rules`, but it counts as administration if an administrator sends it.
     Mixed,
-    /// Like `Rules`, but everybody passes a closed gate, so that supervisors can report that they
-    /// wait.
+    /// Like `Rules`, but it counts as administration, so that supervisors can report that they wait.
     Supervision,
 }
 
@@ -348,10 +347,12 @@ async fn check_and_handle(context: &Arc<Context>, request: ApiRequest, route: &R
     }
     let purpose = match route.access {
         Access::Rescue | Access::Anyone => None,
-        Access::Administrator => Some(Purpose::Administration),
+        Access::Administrator | Access::Supervision => Some(Purpose::Administration),
+        Access::Rules if matches!(route.usage, Usage::Enter | Usage::Lock | Usage::Step) => {
+            Some(Purpose::Grant)
+        }
         Access::Rules => Some(Purpose::Application),
         Access::Mixed => Some(Purpose::Mixed(&request.subject)),
-        Access::Supervision => Some(Purpose::Supervision),
     };
     if let Some(purpose) = purpose {
         gate::check(context, purpose).await?;

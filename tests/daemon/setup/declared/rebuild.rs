@@ -205,6 +205,23 @@ fn a_backup_has_no_block_and_the_end_of_a_block_lifts_no_drain_of_the_backup() {
 }
 
 #[test]
+fn a_blocked_cluster_grants_nothing_but_lets_holders_release() {
+    let fleet = Fleet::start(1);
+    let node = &fleet.voters[0];
+    let send = |line: &str| ask(&node.socket, line, &[], b"");
+    let token = send("POST /v1/locks/held?for=1h").expect(200).json()["token"].clone();
+    node.put("_drained/hosts", r#"{"hosts": {}, "split": "why"}"#).expect(201);
+
+    for line in ["POST /v1/locks/free?for=1s", "POST /v1/lead/web?for=1s&id=a", "GET /v1/kv/a"] {
+        send(line).expect(503);
+    }
+    send(&format!("DELETE /v1/locks/held?token={token}")).expect(200);
+
+    ctl(node, "undrain q1");
+    send("POST /v1/locks/held?for=1s").expect(200);
+}
+
+#[test]
 fn a_blocked_cluster_starts_from_the_backup_that_ends_its_block() {
     let mut fleet = Fleet::start(1);
     ctl(&fleet.voters[0], "pause web --allow-unknown");

@@ -78,7 +78,7 @@ fn a_reinstalled_host_that_bootstraps_again_runs_nothing_until_it_is_told_to() {
         let metrics = crate::support::http::get(&first.socket, "/metrics").body;
         assert!(String::from_utf8(metrics).unwrap().contains("\nquorumd_ready 0\n"));
         assert!(expect(5, &run(first, "lock l --wait 0s -- true")).contains("another CA"));
-        assert!(expect(5, &run(first, "elect e --wait 0s -- true")).contains("another CA"));
+        assert!(expect(4, &run(first, "elect e --wait 0s -- true")).contains("another CA"));
         until_problem(other, "peer_unreachable", "second cluster");
         wait_until("the old cluster works", || {
             run(other, "lock l -- true").status.success().then_some(())
