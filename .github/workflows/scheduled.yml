@@ -15,6 +15,30 @@ defaults:
     shell: bash
 
 jobs:
+  everything:
+    strategy:
+      fail-fast: false
+      matrix:
+        arch: [x86-64, arm64]
+    runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
+    timeout-minutes: 120
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    env:
+      QUORUMD_NIGHTLY: "1"
+      QUORUMD_SKIP_PORTABLE: "1"
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      - run: rustup component add clippy rustfmt
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run
+
   released:
     runs-on: ubuntu-24.04
     timeout-minutes: 150
