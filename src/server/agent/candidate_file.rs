@@ -1,4 +1,11 @@
 //! Knows what a restarted agent may find in a candidate's file, and so which request must wait.
+//!
+//! Most steps write nothing to the cluster, so only the file tells a restarted agent how long a
+//! leader may still work. A step is therefore passed on only after the file describes it. A
+//! candidate is released only after its file is marked, or a restart could continue its step.
+//!
+//! A write with a lower `for` or `ttl` may complete late, so a return to the higher values must
+//! wait for the disk like any other increase.
 
 use std::collections::VecDeque;
 use std::time::Duration;
