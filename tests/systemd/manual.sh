@@ -214,17 +214,17 @@ let_copies_reach_web3() {
 manual_init() {
     new_hosts web1 web2 web3
     on_all dpkg -i /shared/quorumd.deb >/dev/null 2>&1
-    follow_page operations/install.md 'With `init` and `join`'
+    follow_page operations/init-and-join.md 'Create the cluster'
     new_hosts web3
-    follow_page operations/recovery.md 'Replace a host with a join token'
+    follow_page operations/init-and-join.md 'Replace a host with a join token'
     is 3 voters
 
     ctl put app/color blue >/dev/null
     ctl backup save /home/today.backup >/dev/null
     lose_data web1 web2 web3
     empty_voters_wait
-    follow_page operations/recovery.md 'In a cluster made with `init`'
-    follow_page operations/cluster.md 'Copy the CA key to a second voter'
+    follow_page operations/init-and-join.md 'Rebuild the cluster'
+    follow_page operations/init-and-join.md 'Copy the CA key to a second voter'
 
     inside web2 sed -i '/^ca:/d' /etc/quorumd/quorumd.yaml
     inside web2 rm -r /etc/quorumd/ca

@@ -4,7 +4,7 @@
 //! with their numbers and limits. `codec.rs` explains the lists, and makes the code for both
 //! directions from them. To add a field, add it to the type and to its list.
 //!
-//! The encoding is that of protobuf. `docs/internals/formats.md` describes each format.
+//! The encoding is that of protobuf. `docs/internals/formats.md` describes the current format.
 //!
 //! # Version policy
 //!
@@ -24,6 +24,37 @@
 //!   absent field.
 //! - **Golden bytes** in `vectors.txt` change only with a new version. The old vector stays, under
 //!   the old version, and must still decode.
+//!
+//! # What each format adds
+//!
+//! These are the additions to the bytes. `base/feature.rs` names the changes of behaviour, and
+//! `state/` explains each operation.
+//!
+//! - **2:** The wall clock in a stamp, a command's user, authors, fingerprints, `Forget`,
+//!   `GrantChosenLease`, `BeginRestoreAt`, `Bind::Restart`, and the least numbers of a new epoch.
+//!   Rows get `epoch_revision`, `members_index` and a hold's `log_time`. Values may have 1.5 MiB,
+//!   TTLs may exceed 24 hours, and ordinary keys may start with `_`. A genesis with an epoch starts
+//!   in this format.
+//! - **3:** The format in a genesis, `Withdraw` and the row of a repeated acquire,
+//!   `RevokeWithCause` and a hold's cause, the index at which a node's applied requests began,
+//!   split rows in `state.redb`, and the reports under `_services/`.
+//! - **4:** `Lead`, `Manage`, and refusals 14 and 15. An unbound lease with a process belongs to a
+//!   candidate. Records about hosts get first keys and `not_before_ms`.
+//! - **5:** `AcquireTimed`, `Claim`, `Forgo`, `RevokeIdle`, a lease's `is_timed`, the revision in a
+//!   genesis, and the records of standbys, departed services and ephemeral learners.
+//! - **6:** `Lapse`, `Audit`, a lease's `idempotency` and `last_claim`, a command's agent, and the
+//!   records of former members and of learners' absences. A leader can append `StartEpoch`.
+//! - **7:** `Jump` and the row of a gap, owners and `End`, fences and refusal 16, tombstones among
+//!   the idempotency keys, `awaits_restore`, and the records of rules.
+//! - **8:** No new field. A candidate chooses its time to live.
+//! - **9:** `Rise` and a gap's `is_rise`, `Requeue` and the row of a late holder, `TakeOverEntry`,
+//!   `TakeOverLeases` and a lease's `taken_over_by`, the bounds of steps, refusal 17, the records
+//!   of unreachable holders, a profile's `has_request`, and version 2 of backups.
+//! - **10:** `AnnounceRestart`, a lease's `covered` and `early_claim`, larger transactions, and
+//!   version 3 of backups.
+//!
+//! The files `outages`, `recoveries` and `replaced`, and a profile's `recovery` and `clock`, do not
+//! wait for a format, because older programs ignore them.
 //!
 //! # Limits
 //!

@@ -1,5 +1,5 @@
-//! Runs the image's commands of `docs/operations/install.md`, and `examples/compose`, from empty
-//! volumes.
+//! Runs the image's commands of `docs/operations/init-and-join.md`, and `examples/compose`, from
+//! empty volumes.
 //!
 //! No container engine is needed: `image/docker` stands in for it, and says what it leaves out.
 
@@ -120,7 +120,7 @@ fn commands_below(page: &str, heading: &str) -> String {
 fn the_documented_commands_make_a_cluster_from_empty_volumes() {
     let Some(engine) = Engine::with_image_file() else { return };
     engine.shell("ip address add 10.0.0.1 dev lo && ip address add 10.0.0.2 dev lo");
-    let first_host = commands_below("docs/operations/install.md", "### The image");
+    let first_host = commands_below("docs/operations/init-and-join.md", "## In a container");
     engine.shell(&first_host);
 
     // The image has no time zones, and a job's second start looks up the zone of its first.
@@ -148,7 +148,7 @@ fn socket_group_admits_an_application_to_the_image() {
 
     // The image does not know this group, so the setting is a number.
     let setting = "sed -i 's/^socket: {/&group: 990, /' host/etc/quorumd/quorumd.yaml";
-    let commands = commands_below("docs/operations/install.md", "### The image");
+    let commands = commands_below("docs/operations/init-and-join.md", "## In a container");
     let start = "docker run --detach";
     engine.shell(&commands.replace(start, &format!("{setting}\n{start}")));
 

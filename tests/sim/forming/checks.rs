@@ -1,4 +1,4 @@
-//! What `docs/internals/membership.md` promises about each creation, block and stop of a cluster.
+//! What `bootstrap/` and `split_brain/` promise about each creation, block and stop of a cluster.
 
 use quorumd_base::ClusterId;
 use quorumd_engine::bootstrap::{Beginning, StartMode};

@@ -55,7 +55,9 @@ fn lose_data(node: &mut Node) {
 #[track_caller]
 fn documented(command: &str) -> &str {
     let read = |page| fs::read_to_string(repository(page)).unwrap();
-    let pages = read("docs/operations/recovery.md") + &read("docs/operations/cluster.md");
+    let pages = read("docs/operations/recovery.md")
+        + &read("docs/operations/cluster.md")
+        + &read("docs/operations/init-and-join.md");
     assert!(pages.contains(&command.replace("web", "q")), "the manual does not say {command:?}");
     command
 }
