@@ -10,6 +10,11 @@
 //! | `wait.rs`, `turn.rs`, `response.rs` | delays and words the response |
 //! | `reports.rs` | lists the candidates as services |
 //! | `handover.rs` | takes candidates out of their queues between requests |
+//!
+//! A request is a loop in `campaign.rs`: the engine names the next action, and the loop carries it
+//! out. A first step writes twice, for the queue entry and for the list of services. It needs no
+//! keepalive, because its lease deadline counts from a write that followed the request. A repeated
+//! step needs only a keepalive. Requests from agents run the same loop.
 
 mod agent;
 mod campaign;

@@ -3,6 +3,25 @@
 //! A running sidecar keeps one [`GrantEnds`] for each queue entry. Where memory is not enough,
 //! because a response was lost or the sidecar has restarted, `proofs.rs` decides from the log.
 //! `processes.rs` keeps other processes away from a candidate until its steps are over.
+//!
+//! The lease's owner has up to three facts, and each alone is enough to release the entry:
+//!
+//! | all grants | the entry is released when | needed after |
+//! |---|---|---|
+//! | went through one agent, under one number | the agent has given it up | a lost response |
+//! | have named one process | that process has exited | a restart |
+//! | are over at a certain time | both of the sidecar's clocks have passed it | a restart |
+//!
+//! A fact must hold for every grant under the lease. Suppose that the lease names process A, and
+//! A's child B requests a step with the same `id` and its own `pid`. If B got that step at once, a
+//! restarted sidecar could see A exit, and release the entry while B still works. So B's request
+//! first writes a claim, which removes the process from the owner. In the same way, a claim with a
+//! different number removes the number, and a claim with a later end postpones the stored time. A
+//! removed fact never returns.
+//!
+//! Most steps write nothing, so a restarted sidecar knows only their *bounds*: the length of the
+//! longest one, and the watched processes that have one. It assumes that such a step has just been
+//! granted. A daemon keeps the bounds in the lease, and an agent in the candidate's file.
 
 #[cfg(test)]
 mod ends_test;
