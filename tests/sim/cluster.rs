@@ -18,7 +18,7 @@ use crate::disks::StateWork;
 use crate::event_queue::EventQueue;
 use crate::faults::Faults;
 use crate::further_locks::FurtherHolder;
-use crate::invariants::claim_kept;
+use crate::invariants::profile_true;
 use crate::network::{Behaviour, Network};
 use crate::node::Node;
 use crate::operator::Operator;
@@ -180,7 +180,7 @@ impl Cluster {
             | Lean::Snapshots
             | Lean::Supervisors => voters.max(3),
             Lean::Damage | Lean::Failover | Lean::Services | Lean::Slow => voters.max(3) | 1,
-            Lean::Nothing | Lean::Rollbacks | Lean::Sizes | Lean::Steps => voters,
+            Lean::Forming | Lean::Nothing | Lean::Rollbacks | Lean::Sizes | Lean::Steps => voters,
             // An even number of voters: half of them is no majority.
             Lean::Restarts => 2 * (1 + voters % 2),
         };
@@ -664,7 +664,7 @@ impl Cluster {
         let host = &self.nodes[node];
         let process = host.process.as_ref().expect("it is running");
         self.oracle.sends(&message, &host.durable, &process.issued, process.replica.raft());
-        claim_kept::check(&message, &self.known_peers(node).profile(), process.replica.raft());
+        profile_true::check(&message, &self.known_peers(node).profile(), process.replica.raft());
         let Some(peer) = self.nodes.iter().position(|host| host.id == to) else { return };
         let mut buffer = BytesMut::from(&encode_frame(&message)[..]);
         let bytes = buffer.len() as u64;
@@ -702,6 +702,7 @@ fn draw_options(lean: Lean, rng: &mut Rng) -> Options {
         Lean::Damage => rng.between(300, 625),
         Lean::Lives | Lean::Members => rng.between(100, 250),
         Lean::Failover
+        | Lean::Forming
         | Lean::Nothing
         | Lean::Restarts
         | Lean::Rollbacks

@@ -149,6 +149,7 @@ impl Faults {
                     .collect()
             }
             Lean::Failover
+            | Lean::Forming
             | Lean::Nothing
             | Lean::Rollbacks
             | Lean::Services

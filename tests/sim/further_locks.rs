@@ -63,7 +63,7 @@ impl Cluster {
         // Up to format 8, only a daemon of the former version submits the request. It knows no
         // rule for shared leases, so only the local leaders of an upgrade have one to be tested.
         let is_former_version =
-            !Feature::UnsharedLeases.is_in(self.known_peers(host).claim().format);
+            !Feature::UnsharedLeases.is_in(self.known_peers(host).profile().format);
         let is_upgrading = is_former_version && self.plan.lean != Lean::Failover;
         let is_submitted = Feature::UnsharedLeases.is_in(format) || is_upgrading && step.is_some();
         if !is_submitted || !self.rng.chance(1, if is_upgrading { 2 } else { 16 }) {

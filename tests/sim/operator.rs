@@ -67,7 +67,7 @@ impl Operator {
         Self {
             active: match lean {
                 Lean::Lives | Lean::Members => true,
-                Lean::Nothing | Lean::Steps => drawn,
+                Lean::Forming | Lean::Nothing | Lean::Steps => drawn,
                 Lean::Damage
                 | Lean::Elections
                 | Lean::Failover

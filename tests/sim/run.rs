@@ -106,6 +106,7 @@ impl Lean {
             Self::Damage => "damage",
             Self::Elections => "elections",
             Self::Failover => "failover",
+            Self::Forming => "forming",
             Self::Leases => "leases",
             Self::Lives => "lives",
             Self::Members => "members",

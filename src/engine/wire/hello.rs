@@ -357,7 +357,7 @@ message! {
         7 overlap,
     }
     Overlap { 1 first_epoch, 2 names: (1..=limits::VOTERS_MAX, 1..=limits::NODE_NAME_BYTES_MAX) }
-    Profile, checked by check_claim {
+    Profile, checked by check_profile {
         1 node,
         2 boot,
         3 format,
@@ -424,7 +424,7 @@ codes! {
     }
 }
 
-fn check_claim(profile: Profile) -> Result<Profile, WireError> {
+fn check_profile(profile: Profile) -> Result<Profile, WireError> {
     match profile.state {
         Affiliation::Member { term, last_term, .. } if last_term > term => {
             Err(WireError::Malformed("a last entry of a later term"))

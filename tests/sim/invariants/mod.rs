@@ -13,7 +13,7 @@
 //! | R6 | entries of equal index and term have equal logs before them | `log_matching` |
 //! | R7 | each later leader has all committed entries | `committed_kept` |
 //! | R8 | equal applied indexes mean equal states | `state_agrees` |
-//! | R9 | votes and acknowledgements are durable first | `durable_before_send`, `claim_kept` |
+//! | R9 | votes and acknowledgements are durable first | `durable_before_send`, `profile_true` |
 //! | R10 | committed entries are on the disks of a quorum | `committed_kept`, `oracle.rs` |
 //! | R11 | committed entries never change | `committed_kept` |
 //! | R12 | log start <= saved state <= durable log | `order` |
@@ -69,7 +69,6 @@
 //! local API, which is not simulated.
 
 pub mod catches_up;
-pub mod claim_kept;
 pub mod committed_kept;
 pub mod config_safety;
 pub mod durable_before_send;
@@ -85,6 +84,7 @@ pub mod log_matching;
 pub mod numbers_fresh;
 pub mod one_process;
 pub mod order;
+pub mod profile_true;
 pub mod progress_true;
 pub mod read_confirmed;
 pub mod restart_covers;

@@ -437,9 +437,9 @@ impl Hosts {
             }
             lines.push(match lease_deadline {
                 Some(lease_deadline) => {
-                    format!("n{node}'s promise for {name}'s lease is {:?}", lease_deadline.state)
+                    format!("n{node}'s deadline for {name}'s lease is {:?}", lease_deadline.state)
                 }
-                None => format!("n{node}'s promise for {name}'s lease ended"),
+                None => format!("n{node}'s deadline for {name}'s lease ended"),
             });
         }
         drop(view);

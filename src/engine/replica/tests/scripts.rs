@@ -144,7 +144,7 @@ enum Command {
     /// Stops a process as SIGSTOP does.
     Pause(u64),
     /// Prints what a host tells the holder of a lease.
-    LeaseDeadline {
+    Deadline {
         #[arg(pos)]
         host: u64,
         #[arg(pos)]
@@ -304,7 +304,7 @@ impl Script {
                 let value = record.map_or("absent".to_owned(), |record| text(&record.value));
                 format!("{key} is {value} on n{host}")
             }
-            Command::LeaseDeadline { host, lease } => {
+            Command::Deadline { host, lease } => {
                 let (node, id) = (NodeId(*host), self.lease(*lease)?);
                 let now = self.hosts.now_of(node);
                 match self.hosts.view(node, |view| view.deadlines.lease_deadline(id, now))? {

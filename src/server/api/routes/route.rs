@@ -46,7 +46,7 @@ pub enum Access {
     Rules,
     /// Like `Rules`, but it counts as administration if an administrator sends it.
     Mixed,
-    /// Like `Rules`, but it counts as administration, so that supervisors can report that they wait.
+    /// Like `Rules`, but it counts as administration, so that supervisors can say that they wait.
     Supervision,
 }
 
