@@ -1,7 +1,8 @@
 //! The rules of [`Bootstrap`] that the simulator does not reach: it has only voters with one
 //! secret.
 
-use quorumd_base::{Boot, Instant, NodeId, Rng, WallMillis};
+use quorumd_base::{Boot, Instant, NodeId, Rng, Span, WallMillis};
+use quorumd_testkit::caught_by;
 
 use super::*;
 use crate::fixtures::member_state;
@@ -157,6 +158,23 @@ fn a_cluster_begins_in_the_newest_format_that_all_members_can_read_but_in_no_old
 fn the_revisions_of_a_declared_cluster_begin_at_the_clock() {
     let genesis = created(Node::new("b", StartMode::Auto).greet(consent));
     assert_eq!(genesis.first_state().revision().get(), 100_000_000);
+}
+
+caught_by!(ConsentOutlastsPause, consents_end_with_a_pause_of_the_process());
+
+fn consents_end_with_a_pause_of_the_process() {
+    let mut node = Node::new("b", StartMode::Auto);
+    node.1 += LISTEN;
+    let greetings = node.0.greetings(node.now());
+
+    // The responses have waited in their sockets, while the other voters may have got their data.
+    node.1 += Span::from_secs(60);
+    for greeting in greetings {
+        let response = consent(&greeting.name).unwrap();
+        node.0.greeted(greeting, Ok(response));
+    }
+    assert_eq!(node.0.decide(node.now()), Decision::Wait);
+    created(node.greet(consent));
 }
 
 #[test]

@@ -96,6 +96,7 @@ impl DoubtfulRise {
 #[cfg(test)]
 mod tests {
     use quorumd_base::NodeId;
+    use quorumd_testkit::caught_by;
 
     use super::*;
 
@@ -133,6 +134,8 @@ mod tests {
         assert!(rise(&[SLOW, TRUE_TIME, TRUE_TIME], Span::ZERO).unwrap().is_short());
         assert!(!rise(&[SLOW, SLOW, TRUE_TIME], Span::ZERO).unwrap().is_short());
     }
+
+    caught_by!(SlowRiseStands, only_a_jump_that_reaches_the_time_of_the_rise_repairs_it());
 
     #[test]
     fn only_a_jump_that_reaches_the_time_of_the_rise_repairs_it() {
