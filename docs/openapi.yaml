@@ -2835,10 +2835,20 @@ components:
         detail: {"description":"The reason for that, such as the exit status of a check. May be empty.","type":"string"}
         failure: {"anyOf":[{"$ref":"#/components/schemas/ServiceFailure"},{"type":"null"}],"description":"The last failure of the service on this host. Null if there was none."}
         host: {"description":"The name of its node.","type":"string"}
+        situation: {"$ref":"#/components/schemas/Situation","description":"What the `detail` means for programs. Missing if it is only for people."}
         state: {"$ref":"#/components/schemas/CandidateState","description":"What it does about the service."}
         unreachable: {"$ref":"#/components/schemas/Unreachable","description":"Present if it holds the lock or leads the election, and the cluster cannot reach it."}
       required: ["host","state","detail","failure"]
       type: "object"
+    CauseCode:
+      description: |-
+        A cause of an end that programs can tell apart.
+
+        - `not_started`: A supervisor has released the lock without starting anything.
+        - `renewed_late`: A supervisor has released the lock after a late renewal.
+        - `time_up`: The time of a timed lock was over before its holder released it.
+      enum: ["not_started","renewed_late","time_up"]
+      type: "string"
     CertificateView:
       description: "A certificate that a node uses."
       properties:
@@ -3118,6 +3128,9 @@ components:
       properties:
         code: {"description":"The kind of the problem, such as `no_leader`: `docs/troubleshooting.md` lists them. Notes also have the kinds `foreign_peer`, `handover_ordered`, `handover_wanted`, `join_waits`, `members_differ`, `rebooting` and `reboot_waits`. Later versions may add more.","type":"string"}
         detail: {"description":"A description for people, often with the command that helps.","type":"string"}
+        member: {"description":"With `peer_unreachable`: the name of that member.","type":"string"}
+        service: {"description":"With `handover_ordered` and `handover_wanted`: the service, as `KIND/NAME`.","type":"string"}
+        uid: {"description":"If a limit is nearly reached: the id of the user who has most.","format":"int64","type":"integer"}
       required: ["code","detail"]
       type: "object"
     HeldAnswer:
@@ -3513,6 +3526,7 @@ components:
       description: "The time in which somebody held a lock or led an election. It has ended."
       properties:
         cause: {"description":"Why the holder has released it or has failed, if the holder has said so.","type":"string"}
+        cause_code: {"$ref":"#/components/schemas/CauseCode","description":"What the `cause` means for programs. Missing if it is only for people."}
         end: {"$ref":"#/components/schemas/EndReason","description":"The reason of the end."}
         info: {"description":"A description for people.","type":"string"}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
@@ -3533,6 +3547,8 @@ components:
         mode: {"$ref":"#/components/schemas/Mode","description":"The mode in which a lock is held. Absent in other queues."}
         node: {"description":"The name of the node through which the lease was granted. Null if that node is no longer a member.","type":["string","null"]}
         pid: {"description":"The pid of the process that the lease is bound to, or else of the process that requested it. Null if unknown.","format":"int64","type":["integer","null"]}
+        preempts: {"description":"True if supervised work with a lower priority stops for this entry.","type":"boolean"}
+        priority: {"description":"The priority of a supervisor, which the queue itself ignores. Higher is better. Absent if 0.","format":"int64","maximum":65535,"minimum":0,"type":"integer"}
         since_ms: {"description":"When the caller became the holder, in milliseconds since 1970. Absent for waiters, for shared locks, and in barriers.","format":"int64","type":"integer"}
         taken_over: {"description":"True if an operator has taken the lease over, so that it is not renewed any more. Absent in the messages of a stream.","type":"boolean"}
         timed: {"$ref":"#/components/schemas/Timed","description":"Present for a timed lock, except in the messages of a stream. `GET /v1/elections/{name}` also sets it for a candidate that leads in steps."}
@@ -3838,7 +3854,7 @@ components:
         - `starting`: A host starts it.
         - `stopping`: Its host stops it.
         - `down`: It runs on no host.
-        - `paused`: It runs on no host because it is paused, or it is unmanaged, as its `note` then says.
+        - `paused`: It runs on no host because it is paused, or it is `unmanaged`.
         - `ok`: The last run of a job has succeeded, or all files are up to date.
         - `failed`: The last run of a job has failed, or a file cannot be rendered.
         - `interrupted`: The last run of a job was stopped, or its host has failed.
@@ -3859,6 +3875,7 @@ components:
         since_ms: {"description":"Since when it has this state, in milliseconds since 1970. Null if unknown.","format":"int64","type":["integer","null"]}
         standbys: {"description":"The hosts that can take it over, the next one first.","items":{"type":"string"},"type":"array"}
         state: {"$ref":"#/components/schemas/ServiceState","description":"What it does now."}
+        unmanaged: {"description":"True if the state is `paused` because of `quorumctl unmanage`, so that it may run.","type":"boolean"}
       required: ["kind","name","state","hosts","since_ms","standbys","problem","note","candidates","history"]
       type: "object"
     ServicesAnswer:
@@ -3882,6 +3899,16 @@ components:
         silent_ms: {"description":"Milliseconds since its last response, or since the leader was elected.","format":"int64","type":"integer"}
       required: ["name","silent_ms","removed_after_ms","blocks_format","blocks_ca_rotation","has_lost_data","has_left"]
       type: "object"
+    Situation:
+      description: |-
+        What sets a host apart from others with the same state.
+
+        - `application`: Its candidates use `POST /v1/lead`, and have no supervisor.
+        - `cannot_stop`: Its stop has failed.
+        - `not_working`: Its start or stop is an outage.
+        - `unmanaged`: Its supervisor leaves the service alone.
+      enum: ["application","cannot_stop","not_working","unmanaged"]
+      type: "string"
     SnapshotView:
       description: "A snapshot of the state that is being sent to or received from another member."
       properties:
