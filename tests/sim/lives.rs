@@ -1,8 +1,10 @@
 //! Begins and ends the lives of a cluster: its bootstrap, its recovery from one member, and its
 //! replacement by a new cluster into which a backup is restored.
 
+use std::collections::BTreeMap;
+
 use quorumd_base::{Boot, ClusterId, Index, NodeId};
-use quorumd_engine::bootstrap::{Bootstrap, Decision, LISTEN, Seed, Seeds, StartMode};
+use quorumd_engine::bootstrap::{Bootstrap, Decision, Seed, Seeds, StartMode};
 use quorumd_engine::state::EpochStart;
 use quorumd_engine::wire::{HelloAnswer, Profile};
 
@@ -30,14 +32,19 @@ impl Cluster {
         };
 
         let (name, own) = (self.nodes[0].name.clone(), blank(&self.nodes[0].name));
-        let others: Vec<Profile> = seeds.keys().skip(1).map(|name| blank(name)).collect();
+        let others = BTreeMap::from_iter(seeds.keys().map(|name| (name.clone(), blank(name))));
         let (mut now, rng) = (self.nodes[0].clock.now(self.now), self.rng.fork());
         let mut first = Bootstrap::new(name, seeds, mode, own, rng, now.instant);
-        now.instant += LISTEN;
-        for (greeting, profile) in first.greetings(now).into_iter().zip(others) {
-            first.greeted(greeting, Ok(HelloAnswer::Blank { profile }));
-        }
-        let Decision::Create(mut genesis) = first.decide(now) else { panic!("all have consented") };
+        let mut genesis = loop {
+            for greeting in first.greetings(now) {
+                let profile = others[&greeting.name].clone();
+                first.greeted(greeting, Ok(HelloAnswer::Blank { profile }));
+            }
+            if let Decision::Create(genesis) = first.decide(now) {
+                break genesis;
+            }
+            now.instant = first.next_deadline();
+        };
         self.upgrade.backdate(&mut genesis);
         self.nodes[..listed].iter_mut().for_each(|host| host.genesis = Some(genesis.clone()));
         self.oracle = Oracle::new(genesis.first_state(), &genesis.membership);

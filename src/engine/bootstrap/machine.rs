@@ -3,7 +3,7 @@
 use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorumd_base::{Feature, Instant, Rng, mutant};
+use quorumd_base::{Feature, Instant, Rng, Span, mutant};
 
 use super::responses::{Greeting, Response, Responses};
 use super::signs::Signs;
@@ -11,6 +11,8 @@ use super::{Beginning, BootstrapRefusal, Obstacle, Seeds, StartMode, genesis, me
 use crate::replica::Now;
 use crate::wire::{Affiliation, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, Profile};
 
+/// A process that runs sends its hellos at most this late.
+const LATE_MAX: Span = Span::from_secs(1);
 const NOT_READY: HelloAnswer = HelloAnswer::Refused(HelloRefusal::NotReady);
 
 /// What a blank node must do.
@@ -116,6 +118,7 @@ impl Bootstrap {
 
     /// Returns the response to a hello. `response` is what `KnownPeers` would respond.
     pub fn respond(&mut self, hello: &Hello, response: HelloAnswer, now: Instant) -> HelloAnswer {
+        self.notice_pause(now);
         if matches!(hello.profile.state, Affiliation::Member { .. }) {
             // The member may be about to add this node, or have created its cluster.
             self.dialed(Obstacle::Member(hello.name.clone()), now);
@@ -183,8 +186,23 @@ impl Bootstrap {
         self.signs.dialed(dialer, now);
     }
 
+    /// If the hellos are long overdue, this process has been paused. It has not listened meanwhile,
+    /// and the other nodes may have changed since they consented.
+    fn notice_pause(&mut self, now: Instant) {
+        mutant!(ConsentOutlastsPause, return);
+        let due = self.responses.next_hellos;
+        if now > due + LATE_MAX {
+            if due < self.signs.quiet_from {
+                self.signs.quiet_from += now.since(due);
+            }
+            self.responses.next_hellos = now;
+            self.responses.discard_consents();
+        }
+    }
+
     /// Returns the hellos that are due.
     pub fn greetings(&mut self, now: Now) -> Vec<Greeting> {
+        self.notice_pause(now.instant);
         if now.instant < self.next_deadline() {
             return Vec::new();
         }
@@ -219,6 +237,7 @@ impl Bootstrap {
 
     /// Decides from all that is known.
     pub fn decide(&mut self, now: Now) -> Decision {
+        self.notice_pause(now.instant);
         let found = self.responses.latest().find_map(|(_, response)| match response {
             Ok(HelloAnswer::Genesis(genesis)) => {
                 let member = genesis.membership.members().get(&self.own.node)?;
@@ -233,14 +252,6 @@ impl Bootstrap {
             return Decision::Refuse(refusal);
         }
 
-        if self.responses.are_overdue(now.instant) {
-            mutant!(ConsentOutlastsPause, return self.create(now));
-            self.responses.discard_consents();
-        }
-        self.create(now)
-    }
-
-    fn create(&mut self, now: Now) -> Decision {
         let mut rng = self.rng.fork();
         let Some(founders) = self.founders(now.instant) else { return self.give_up_or_wait() };
         let request = self.request.as_ref().map(|request| request.beginning);

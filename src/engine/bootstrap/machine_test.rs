@@ -46,13 +46,16 @@ impl Node {
         Now { instant: self.1, wall: WALL }
     }
 
-    /// Lets the node listen, and then send its hellos. One without a response times out.
+    /// Lets the node send hellos for longer than it listens. One without a response times out.
     fn greet(&mut self, respond: impl Fn(&str) -> Option<HelloAnswer>) -> Decision {
-        self.1 += LISTEN;
-        for greeting in self.0.greetings(self.now()) {
-            let error = DialError { text: "timed out".to_owned(), is_other_ca: false };
-            let response = respond(&greeting.name).ok_or(error);
-            self.0.greeted(greeting, response);
+        let end = self.1 + LISTEN;
+        while self.1 < end {
+            self.1 = self.0.next_deadline();
+            for greeting in self.0.greetings(self.now()) {
+                let error = DialError { text: "timed out".to_owned(), is_other_ca: false };
+                let response = respond(&greeting.name).ok_or(error);
+                self.0.greeted(greeting, response);
+            }
         }
         self.0.decide(self.now())
     }
@@ -164,12 +167,25 @@ caught_by!(ConsentOutlastsPause, consents_end_with_a_pause_of_the_process());
 
 fn consents_end_with_a_pause_of_the_process() {
     let mut node = Node::new("b", StartMode::Auto);
-    node.1 += LISTEN;
+    node.greet(|_| None);
+    node.1 = node.0.next_deadline();
     let greetings = node.0.greetings(node.now());
 
     // The responses have waited in their sockets, while the other voters may have got their data.
     node.1 += Span::from_secs(60);
     for greeting in greetings {
+        let response = consent(&greeting.name).unwrap();
+        node.0.greeted(greeting, Ok(response));
+    }
+    assert_eq!(node.0.decide(node.now()), Decision::Wait);
+    created(node.greet(consent));
+}
+
+#[test]
+fn a_paused_node_has_not_listened() {
+    let mut node = Node::new("b", StartMode::Auto);
+    node.1 += LISTEN.times(2);
+    for greeting in node.0.greetings(node.now()) {
         let response = consent(&greeting.name).unwrap();
         node.0.greeted(greeting, Ok(response));
     }

@@ -122,11 +122,6 @@ impl Responses {
         })
     }
 
-    /// Returns true if the hellos are so late that this process must have been paused.
-    pub(super) fn are_overdue(&self, now: Instant) -> bool {
-        now > self.next_hellos + PAUSE_MAX
-    }
-
     /// Returns true if an attempt has ended for each contact.
     pub(super) fn is_complete(&self) -> bool {
         self.contacts.values().all(|contact| contact.last.is_some())

@@ -78,6 +78,7 @@ impl Campaign<'_> {
         let deadline = request.arrived + self.timeout;
         let mut joined = None;
         loop {
+            self.context.node.view().gate.check_not_blocked()?;
             origin.check_stays(joined, deadline).await?;
             if joined.is_some_and(|lease| node.view().machine.lease(lease).is_none()) {
                 return Err(ApiError::step_refused(LEFT));
