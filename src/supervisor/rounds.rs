@@ -1,4 +1,4 @@
-//! Carries out the steps of `policy/`: waits for a lock, runs some work under it, and repeats.
+//! Carries out the duties of `policy/`: waits for a lock, runs some work under it, and repeats.
 
 use std::convert::Infallible;
 use std::io;
@@ -77,7 +77,7 @@ impl Ending {
     }
 }
 
-/// Why a step has no result of its own.
+/// Why a duty has no result of its own.
 enum Interruption {
     Failed(Failure),
     /// A signal ends this process with this status.
@@ -121,7 +121,7 @@ impl Runner<'_> {
         result
     }
 
-    /// Carries out each step of the policy, and passes the result back as its next input.
+    /// Carries out each duty of the policy, and passes the result back as its next input.
     async fn repeat(
         &mut self,
         candidate: Candidate,
@@ -151,7 +151,7 @@ impl Runner<'_> {
         let mut input = round.resume();
         let mut last_failure = None;
         loop {
-            let result = match rounds.step(BootInstant::now(), input) {
+            let result = match rounds.next_duty(BootInstant::now(), input) {
                 Duty::Exit(status) => return Ok(Ending::Exit(status)),
                 Duty::Fail => return Err(last_failure.expect("only an error leads to this step")),
                 Duty::HandsOff => {
@@ -168,7 +168,7 @@ impl Runner<'_> {
                         management.unless_unmanaged(Box::pin(round.supervise(tenure))).await;
                     Ok(result.inspect_err(|_| round.abandon_work())?)
                 }
-                step => management.unless_unmanaged(Box::pin(round.carry_out(step))).await,
+                duty => management.unless_unmanaged(Box::pin(round.carry_out(duty))).await,
             };
 
             // The failure is kept here for `Duty::Fail`, because the policy learns only its kind.
@@ -211,7 +211,7 @@ impl Runner<'_> {
     }
 }
 
-/// What one step leaves for the next ones.
+/// What one duty leaves for the next ones.
 struct Round<'a, 'r, T> {
     runner: &'a mut Runner<'r>,
     candidate: &'a Candidate,
@@ -244,10 +244,10 @@ impl<T: Task> Round<'_, '_, T> {
         }
     }
 
-    async fn carry_out(&mut self, step: Duty) -> Result<Input, Interruption> {
+    async fn carry_out(&mut self, duty: Duty) -> Result<Input, Interruption> {
         let client = self.runner.client;
         let candidate = self.candidate;
-        match step {
+        match duty {
             Duty::Qualify => return self.qualify().await,
             Duty::AwaitChange(within) => self.await_change(within).await?,
             Duty::Probe => return self.probe().await,

@@ -28,7 +28,7 @@ impl Cluster {
         let format = self.readable_format();
         let blank = |name: &str| {
             let node = self.nodes.iter().find(|host| host.name == name).expect("it is listed").id;
-            mode.blank_state(&seeds, |state| Profile::new(node, Boot(1), format, state))
+            mode.blank_profile(&seeds, |state| Profile::new(node, Boot(1), format, state))
         };
 
         let (name, own) = (self.nodes[0].name.clone(), blank(&self.nodes[0].name));

@@ -7,7 +7,9 @@ use quorumd_base::{Feature, Instant, Rng, Span, mutant};
 
 use super::responses::{Greeting, Response, Responses};
 use super::signs::Signs;
-use super::{Beginning, BootstrapRefusal, Obstacle, Seeds, StartMode, genesis, members_digest};
+use super::{
+    Beginning, BootstrapRefusal, Seeds, StartMode, StartObstacle, genesis, members_digest,
+};
 use crate::replica::Now;
 use crate::wire::{Affiliation, FORMAT_MIN, Genesis, Hello, HelloAnswer, HelloRefusal, Profile};
 
@@ -41,7 +43,7 @@ pub enum Decision {
 struct Request {
     beginning: Beginning,
     /// The first member or stranger that has dialed since the request began.
-    dialer: Option<Obstacle>,
+    dialer: Option<StartObstacle>,
 }
 
 /// A blank node that looks for its cluster.
@@ -121,7 +123,7 @@ impl Bootstrap {
         self.notice_pause(now);
         if matches!(hello.profile.state, Affiliation::Member { .. }) {
             // The member may be about to add this node, or have created its cluster.
-            self.dialed(Obstacle::Member(hello.name.clone()), now);
+            self.dialed(StartObstacle::Member(hello.name.clone()), now);
             self.responses.hurry(now);
             return response;
         }
@@ -173,11 +175,11 @@ impl Bootstrap {
     /// Notes that a host with another CA dials this node as its peer.
     pub fn stranger_dialed(&mut self, ip: IpAddr, now: Instant) {
         if self.may_replace_a_cluster() {
-            self.dialed(Obstacle::Stranger(ip), now);
+            self.dialed(StartObstacle::Stranger(ip), now);
         }
     }
 
-    fn dialed(&mut self, dialer: Obstacle, now: Instant) {
+    fn dialed(&mut self, dialer: StartObstacle, now: Instant) {
         if let Some(request) = self.request.as_mut().filter(|request| request.dialer.is_none()) {
             // It may have just created a cluster with this node, which the next response will show.
             request.dialer = Some(dialer.clone());
@@ -336,8 +338,8 @@ impl Bootstrap {
         });
         let all_have_responded = responses().all(|(_, response)| response.is_some());
         objection.or(match request.dialer.as_ref().filter(|_| all_have_responded) {
-            Some(Obstacle::Member(name)) => Some(BootstrapRefusal::HasData(name.clone())),
-            Some(Obstacle::Stranger(ip)) => Some(BootstrapRefusal::Stranger(*ip)),
+            Some(StartObstacle::Member(name)) => Some(BootstrapRefusal::HasData(name.clone())),
+            Some(StartObstacle::Stranger(ip)) => Some(BootstrapRefusal::Stranger(*ip)),
             _ => None,
         })
     }
@@ -371,8 +373,9 @@ impl Bootstrap {
         self.seeds.contains_key(name) && name != self.name && profile.format >= FORMAT_MIN
     }
 
-    /// Returns the state in the hello of a request. Its hash differs from that of a first boot, so
-    /// that 0.7.0, which knows no requests, does not count the sender towards an empty cluster.
+    /// Returns the affiliation in the hello of a request. Its hash differs from that of a first
+    /// boot, so that 0.7.0, which knows no requests, does not count the sender towards an empty
+    /// cluster.
     fn state_with_request(&self) -> Affiliation {
         Affiliation::Blank { members_digest: !members_digest(&self.seeds) }
     }
@@ -417,15 +420,15 @@ impl Bootstrap {
         self.mode.has_voter_list() || self.request.is_some()
     }
 
-    fn unlisted_member(&self) -> Option<Obstacle> {
+    fn unlisted_member(&self) -> Option<StartObstacle> {
         let name = self.signs.members.iter().find(|name| !self.seeds.contains_key(*name))?;
-        Some(Obstacle::Member(name.clone()))
+        Some(StartObstacle::Member(name.clone()))
     }
 
     /// Returns a member outside of the list that has dialed this node. No hello asks whether it
     /// still has its data. It counts until this daemon restarts, because it falls silent while an
     /// operator recovers from it.
-    pub(super) fn survivor(&self) -> Option<Obstacle> {
+    pub(super) fn survivor(&self) -> Option<StartObstacle> {
         self.unlisted_member().filter(|_| self.may_replace_a_cluster())
     }
 

@@ -25,7 +25,7 @@ fn seeds() -> Seeds {
 /// Returns what the blank node with a name of one letter says.
 fn blank(name: &str) -> Profile {
     let node = NodeId(name.as_bytes()[0].into());
-    StartMode::New.blank_state(&seeds(), |state| Profile::new(node, Boot(1), FORMAT, state))
+    StartMode::New.blank_profile(&seeds(), |state| Profile::new(node, Boot(1), FORMAT, state))
 }
 
 fn consent(name: &str) -> Option<HelloAnswer> {

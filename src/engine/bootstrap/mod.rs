@@ -40,7 +40,7 @@ mod signs;
 use std::collections::BTreeMap;
 
 pub use machine::{Bootstrap, Decision};
-pub use phase::{BootstrapRefusal, NO_MAJORITY, Obstacle, StartPhase};
+pub use phase::{BootstrapRefusal, NO_MAJORITY, StartObstacle, StartPhase};
 pub use responses::{DialError, Greeting};
 pub use signs::LISTEN;
 
@@ -100,8 +100,12 @@ impl StartMode {
         matches!(self, Self::Never | Self::Auto | Self::Restore)
     }
 
-    /// Returns what a blank node says in its hellos. `new` adds its incarnation, boot and format.
-    pub fn blank_state(&self, seeds: &Seeds, new: impl FnOnce(Affiliation) -> Profile) -> Profile {
+    /// Returns the profile of a blank node. `new` adds its incarnation, boot and format.
+    pub fn blank_profile(
+        &self,
+        seeds: &Seeds,
+        new: impl FnOnce(Affiliation) -> Profile,
+    ) -> Profile {
         let members_digest = match self {
             // No configuration has an empty list, so no creator counts this node as one of its own.
             Self::FormerMember { .. } => members_digest(&Seeds::new()),

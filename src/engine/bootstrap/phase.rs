@@ -26,7 +26,7 @@ pub enum StartPhase {
         name: String,
     },
     /// The node is one of `voters`, and can neither enter a cluster nor bootstrap one.
-    EmptyVoter(Obstacle),
+    EmptyVoter(StartObstacle),
     /// The first boot of a cluster waits for members that have not responded yet.
     FirstBoot {
         /// The names of the missing members.
@@ -100,7 +100,7 @@ impl StartPhase {
 
 /// What an empty voter waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Obstacle {
+pub enum StartObstacle {
     /// This member has the data of a cluster, and dials the node.
     Member(String),
     /// This host has another CA, and dials the node as its peer.
@@ -115,7 +115,7 @@ pub enum Obstacle {
     Forbidden,
 }
 
-impl fmt::Display for Obstacle {
+impl fmt::Display for StartObstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Member(name) => write!(
@@ -237,7 +237,7 @@ impl Bootstrap {
                 StartPhase::DataLost { name: self.name.clone() }
             }
             (None, None, StartMode::Unknown) if self.seeds[&self.name].voter => {
-                StartPhase::EmptyVoter(Obstacle::Forbidden)
+                StartPhase::EmptyVoter(StartObstacle::Forbidden)
             }
             (None, None, _) => {
                 let delays = |name: &&String| {
@@ -272,14 +272,14 @@ impl Bootstrap {
         let other_ca = responses.find(|(_, it)| it.as_ref().is_err_and(|error| error.is_other_ca));
 
         let obstacle = if is_refused(HelloRefusal::Incarnation) {
-            Some(Obstacle::NotReplaced(own.clone()))
+            Some(StartObstacle::NotReplaced(own.clone()))
         } else if is_refused(HelloRefusal::Unknown) {
-            Some(Obstacle::NotMember(format!("{own}={}", self.seeds[own].address)))
+            Some(StartObstacle::NotMember(format!("{own}={}", self.seeds[own].address)))
         } else if let Some((name, _)) = other_ca {
-            Some(Obstacle::OtherSecret(name.to_owned()))
+            Some(StartObstacle::OtherSecret(name.to_owned()))
         } else {
             let dialer = self.survivor().or(self.signs.recent(now).cloned());
-            let forbidden = (self.mode == StartMode::Never).then_some(Obstacle::Forbidden);
+            let forbidden = (self.mode == StartMode::Never).then_some(StartObstacle::Forbidden);
             dialer.or(forbidden).filter(|_| !is_refused(HelloRefusal::Format))
         };
         if let Some(obstacle) = obstacle {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quorumd_base::{Instant, Span, limits, mutant};
 
-use super::Obstacle;
+use super::StartObstacle;
 
 /// How long a blank node listens before it takes part in a new cluster. Members dial a lost peer at
 /// least once a second, and give up an attempt after two.
@@ -17,7 +17,7 @@ pub(super) struct Signs {
     /// From this time on, the node may take it that nobody dials.
     pub(super) quiet_from: Instant,
     /// The member or stranger that has dialed last.
-    last: Option<Obstacle>,
+    last: Option<StartObstacle>,
     /// All members that have dialed since the start of this process.
     pub(super) members: BTreeSet<String>,
 }
@@ -29,8 +29,8 @@ impl Signs {
         Self { quiet_from, last: None, members: BTreeSet::new() }
     }
 
-    pub(super) fn dialed(&mut self, dialer: Obstacle, now: Instant) {
-        if let Obstacle::Member(name) = &dialer
+    pub(super) fn dialed(&mut self, dialer: StartObstacle, now: Instant) {
+        if let StartObstacle::Member(name) = &dialer
             && self.members.len() < limits::MEMBERS_MAX
         {
             self.members.insert(name.clone());
@@ -40,7 +40,7 @@ impl Signs {
     }
 
     /// Returns the last dialer, unless it has fallen silent.
-    pub(super) fn recent(&self, now: Instant) -> Option<&Obstacle> {
+    pub(super) fn recent(&self, now: Instant) -> Option<&StartObstacle> {
         self.last.as_ref().filter(|_| now < self.quiet_from)
     }
 }

@@ -40,7 +40,7 @@ pub enum Daemon {
 
 /// What a probe of one of its own addresses says about this daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CopyVerdict {
     /// The address leads to this daemon.
     Original,
     /// Another daemon runs there as this member.
@@ -52,14 +52,14 @@ pub enum Verdict {
 }
 
 /// Judges the daemon `name` by who was `found` at its address. `originals` are from earlier probes.
-pub fn judge(name: &str, found: Option<Daemon>, originals: &Locations) -> Verdict {
+pub fn judge(name: &str, found: Option<Daemon>, originals: &Locations) -> CopyVerdict {
     match found {
-        Some(Daemon::This) => Verdict::Original,
-        Some(Daemon::Other { .. }) => Verdict::Copy,
+        Some(Daemon::This) => CopyVerdict::Original,
+        Some(Daemon::Other { .. }) => CopyVerdict::Copy,
         Some(Daemon::Unauthenticated { ip }) if originals.contains(&(name.to_owned(), ip)) => {
-            Verdict::OutdatedCopy
+            CopyVerdict::OutdatedCopy
         }
-        Some(Daemon::Unauthenticated { .. }) | None => Verdict::Unknown,
+        Some(Daemon::Unauthenticated { .. }) | None => CopyVerdict::Unknown,
     }
 }
 
@@ -100,11 +100,11 @@ mod tests {
         let originals = Locations::from([("q1".to_owned(), ip(1))]);
         let distrusts = |host| Some(Daemon::Unauthenticated { ip: ip(host) });
         for (found, verdict) in [
-            (Some(Daemon::This), Verdict::Original),
-            (daemon(4, 2), Verdict::Copy),
-            (distrusts(1), Verdict::OutdatedCopy),
-            (distrusts(2), Verdict::Unknown),
-            (None, Verdict::Unknown),
+            (Some(Daemon::This), CopyVerdict::Original),
+            (daemon(4, 2), CopyVerdict::Copy),
+            (distrusts(1), CopyVerdict::OutdatedCopy),
+            (distrusts(2), CopyVerdict::Unknown),
+            (None, CopyVerdict::Unknown),
         ] {
             assert_eq!(judge("q1", found, &originals), verdict, "{found:?}");
         }

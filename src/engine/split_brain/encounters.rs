@@ -41,7 +41,7 @@ pub struct Encounters {
 
 impl Encounters {
     /// Notes the hello of a node of another cluster, and returns the refusal. `own` is this node's
-    /// claim, and `voters` are those of its cluster.
+    /// profile, and `voters` are those of its cluster.
     pub fn meet_stranger(
         &mut self,
         hello: &Hello,

@@ -7,7 +7,7 @@
 //! | Is this daemon a copy? | `copies.rs` | It exits, or keeps apart. | `node/original.rs` |
 //! | Is this a second cluster? | `second.rs` | It is blocked. | `enroll/members/split.rs` |
 //! | Was this cluster replaced? | `replaced.rs`, `outages.rs` | It stops. | `node/old_voter.rs` |
-//! | Does another cluster serve too? | `rivals.rs` | It pages. | `api/health/rivals.rs` |
+//! | Does another cluster serve too? | `rivals.rs` | It is reported. | `api/health/rivals.rs` |
 //!
 //! `encounters.rs` keeps what hellos have shown. Only a response is evidence, and silence is none.
 

@@ -97,7 +97,7 @@ pub struct Facts<'a> {
 
 /// What a voter must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum VoterVerdict {
     /// Nothing shows that the cluster was replaced.
     Serve,
     /// Serve, but tell the other voters, and ask them.
@@ -126,14 +126,16 @@ impl Inquiry {
     }
 
     /// Decides from the recent responses.
-    pub fn verdict(&self, facts: &Facts<'_>, now: HostTime) -> Verdict {
+    pub fn verdict(&self, facts: &Facts<'_>, now: HostTime) -> VoterVerdict {
         let recent = || self.0.iter().filter(|(_, heard)| is_recent(heard, now));
 
         // If several members were recovered, all voters must choose the same one.
         let credible = recent().filter(|(_, it)| it.report.is_first_hand && facts.confirm(it, now));
         let chosen =
             credible.min_by_key(|(from, it)| (it.report.member, **from != it.report.member));
-        let Some((&source, &DatedReport { report, at })) = chosen else { return Verdict::Serve };
+        let Some((&source, &DatedReport { report, at })) = chosen else {
+            return VoterVerdict::Serve;
+        };
 
         // Hearsay is not passed on, or two voters would repeat it to each other for ever.
         let is_first_hand = source == report.member;
@@ -146,9 +148,9 @@ impl Inquiry {
             voter == facts.node || (has_said_so && voter != report.member)
         };
         if facts.membership.is_quorum(testifies) {
-            Verdict::Stop(testimony)
+            VoterVerdict::Stop(testimony)
         } else {
-            Verdict::Testify(testimony)
+            VoterVerdict::Testify(testimony)
         }
     }
 }
@@ -236,14 +238,14 @@ mod tests {
             Facts { node: NodeId(*node), membership, outages, linked: BTreeSet::new(), boots }
         }
 
-        fn verdict(&self) -> Verdict {
+        fn verdict(&self) -> VoterVerdict {
             self.inquiry.verdict(&self.facts(), at(NOW))
         }
 
         fn ask(&mut self, other: &Self) {
             let testimony = match other.verdict() {
-                Verdict::Serve => None,
-                Verdict::Testify(testimony) | Verdict::Stop(testimony) => Some(testimony),
+                VoterVerdict::Serve => None,
+                VoterVerdict::Testify(testimony) | VoterVerdict::Stop(testimony) => Some(testimony),
             };
             let reports = OwnReports { testimony, ..OwnReports::default() };
             let accepted = HelloAnswer::Accepted { profile: profile(other.node) };
@@ -253,7 +255,7 @@ mod tests {
         }
 
         fn stops(&self) -> bool {
-            matches!(self.verdict(), Verdict::Stop(_))
+            matches!(self.verdict(), VoterVerdict::Stop(_))
         }
     }
 
@@ -278,7 +280,7 @@ mod tests {
             let mut voter = Voter::informed(2, 3, 100);
             led.clone().for_each(|second| voter.outages.observe(Some(Term(2)), at(second)));
             voter.outages.observe(None, at(NOW));
-            assert_eq!(voter.verdict() != Verdict::Serve, testifies, "a leader in {led:?}");
+            assert_eq!(voter.verdict() != VoterVerdict::Serve, testifies, "a leader in {led:?}");
         }
     }
 
@@ -286,7 +288,7 @@ mod tests {
     fn copies_that_had_no_leader_do_not_stop_a_voter_that_had_one() {
         let mut voter = Voter::informed(2, 5, RECOVERY);
         (3..=5).for_each(|copy| voter.ask(&Voter::informed(copy, 5, 100)));
-        assert_eq!(voter.verdict(), Verdict::Serve);
+        assert_eq!(voter.verdict(), VoterVerdict::Serve);
     }
 
     #[test]
@@ -297,19 +299,19 @@ mod tests {
         assert!(near.stops() && far.stops());
 
         near.inquiry.record(NodeId(1), &OTHER_CLUSTER, at(NOW));
-        assert_eq!(near.verdict(), Verdict::Serve);
-        assert_eq!(far.inquiry.verdict(&far.facts(), at(NOW + 15)), Verdict::Serve);
+        assert_eq!(near.verdict(), VoterVerdict::Serve);
+        assert_eq!(far.inquiry.verdict(&far.facts(), at(NOW + 15)), VoterVerdict::Serve);
     }
 
     #[test]
     fn a_recovered_copy_counts_for_nothing_if_the_member_has_gone_on() {
         let voter = Voter::informed(2, 3, 100);
-        assert!(matches!(voter.verdict(), Verdict::Testify(_)));
+        assert!(matches!(voter.verdict(), VoterVerdict::Testify(_)));
 
         let linked = Facts { linked: [NodeId(1)].into(), ..voter.facts() };
         let restarted = Facts { boots: [(NodeId(1), Boot(2))].into(), ..voter.facts() };
         for facts in [linked, restarted] {
-            assert_eq!(voter.inquiry.verdict(&facts, at(NOW)), Verdict::Serve);
+            assert_eq!(voter.inquiry.verdict(&facts, at(NOW)), VoterVerdict::Serve);
         }
     }
 
@@ -319,6 +321,6 @@ mod tests {
 
         let mut voter = Voter::new(2, 3, 100);
         voter.inquiry.record(NodeId(3), &recovered_from(1), at(NOW));
-        assert_eq!(voter.verdict(), Verdict::Serve);
+        assert_eq!(voter.verdict(), VoterVerdict::Serve);
     }
 }

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_claim_of_a_node_says_whether_it_serves() {
+    fn the_last_profile_of_a_node_says_whether_it_serves() {
         assert_eq!(verdict(Age::MayBeNew, &[says(true, 5)]), (true, true));
         assert_eq!(verdict(Age::MayBeNew, &[says(true, 5), says(false, 6)]), (false, false));
         assert_eq!(verdict(Age::Established, &[says(false, 5)]), (false, true));

@@ -1,7 +1,7 @@
 //! Finds out whether a voter that has met copies of the volumes serves with them.
 //!
 //! Such a voter refuses the originals, and does not dial them. But it responds to a probe with its
-//! claim. If it serves while it refuses the leader, it follows another leader.
+//! profile. If it serves while it refuses the leader, it follows another leader.
 
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorumd_base::{ClusterId, NodeId, log};
 use quorumd_engine::replica::Event;
 use quorumd_engine::split_brain::outages::Outages;
-use quorumd_engine::split_brain::replaced::{Facts, Inquiry, Verdict};
+use quorumd_engine::split_brain::replaced::{Facts, Inquiry, VoterVerdict};
 use quorumd_engine::wire::HelloAnswer;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -152,9 +152,9 @@ impl Probes {
         };
 
         let testimony = match self.inquiry.verdict(&facts, Clock.host_time()) {
-            Verdict::Serve => None,
-            Verdict::Testify(testimony) => Some(testimony),
-            Verdict::Stop(testimony) => {
+            VoterVerdict::Serve => None,
+            VoterVerdict::Testify(testimony) => Some(testimony),
+            VoterVerdict::Stop(testimony) => {
                 let recovered = &facts.membership.members()[&testimony.report.member];
                 self.node.stop_as_replaced(&recovered.name);
                 Some(testimony)

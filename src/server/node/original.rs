@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use quorumd_base::{Boot, NodeId, lock, log};
-use quorumd_engine::split_brain::copies::{self, Daemon, Verdict};
+use quorumd_engine::split_brain::copies::{self, CopyVerdict, Daemon};
 use quorumd_engine::wire::HelloAnswer;
 use quorumd_support::os::random_u64;
 use tokio::sync::mpsc;
@@ -48,10 +48,10 @@ impl Node {
                 Probe { node: self.clone(), incarnation, member: member.clone(), awaited: None };
             let found = probe.daemon_at(&address, Origin::Stated).await;
             let ended = match copies::judge(&name, found, &self.originals()) {
-                Verdict::Original => return,
-                Verdict::Copy => Ended::Copy { name, address },
-                Verdict::OutdatedCopy => Ended::OutdatedCopy { name, address },
-                Verdict::Unknown => continue,
+                CopyVerdict::Original => return,
+                CopyVerdict::Copy => Ended::Copy { name, address },
+                CopyVerdict::OutdatedCopy => Ended::OutdatedCopy { name, address },
+                CopyVerdict::Unknown => continue,
             };
             self.shared.ended.send_replace(Some(Arc::new(ended)));
             return;
@@ -107,7 +107,7 @@ impl Probe {
         let Some(former) = with_ip(&recorded, former_ip) else { return false };
         if self.incarnation == self.node.status().replica.node {
             let found = self.daemon_at(&former, Origin::Seen).await;
-            return copies::judge(&self.member.name, found, &Locations::new()) == Verdict::Copy;
+            return copies::judge(&self.member.name, found, &Locations::new()) == CopyVerdict::Copy;
         }
 
         let listed = self.node.shared.introducer.hints.configured(&self.member.name);

@@ -234,7 +234,7 @@ fn first_known_peers(options: &Options, mode: &StartMode, log: &RecoveredLog) ->
     let profile = |state| Profile::new(log.identity.node, log.boot, options.replica.format, state);
 
     match &log.genesis {
-        None => KnownPeers::blank(mode.blank_state(&options.seeds, profile)),
+        None => KnownPeers::blank(mode.blank_profile(&options.seeds, profile)),
         Some(genesis) => {
             let last = log.entries.last();
             let (last_term, last_index) =

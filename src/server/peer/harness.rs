@@ -259,7 +259,7 @@ impl Node {
         Node { links, events, classes, rolled_back, marks, tls }
     }
 
-    /// From now on, this peer has acknowledged everything in its current claim.
+    /// From now on, this peer has acknowledged everything in its current profile.
     pub(super) fn raise_mark(&self, node: NodeId) {
         self.marks.lock().unwrap().push(node);
     }

@@ -8,7 +8,7 @@
 //! sender may acknowledge entries on another connection, enter a new term or restart, and the
 //! profile then looks rolled back. So each side notes its marks before the other one can have made
 //! its profile: a dialer before it sends the hello, and a listener before its part of the TLS
-//! handshake. Only a claim that is older than those marks shows a rollback. Any other is
+//! handshake. Only a profile that is older than those marks shows a rollback. Any other is
 //! *overtaken*, and gets no link either, but the next attempt decides.
 
 use std::io;

@@ -93,7 +93,7 @@ async fn an_introduction_is_never_a_rollback() {
 }
 
 #[tokio::test]
-async fn a_claim_that_is_older_than_its_connection_is_a_rollback_at_any_address() {
+async fn a_profile_that_is_older_than_its_connection_is_a_rollback_at_any_address() {
     // The copy beside a linked original says nothing about the member, and is not recorded.
     for (name, number, from, recorded) in
         [("beta", 2, OTHER_IP, 0), ("beta", 2, LINK_IP, 1), ("gamma", 3, LINK_IP, 1)]

@@ -42,7 +42,7 @@ impl Marks {
 ///
 /// The methods are called from the tasks of links, so they must not block.
 pub trait PeerAuth: Send + Sync {
-    /// Returns what this node claims about itself in its next hello.
+    /// Returns this node's profile for its next hello.
     fn profile(&self) -> Profile;
 
     /// Returns the response to a hello whose certificate, names and versions are correct.

@@ -1,6 +1,6 @@
 //! Decides between services that claim the same virtual IP.
 //!
-//! A claim counts from the moment its candidate leads, and each new leader looks for other claims
+//! A service has its IPs from the moment it leads, and each new leader looks for competitors
 //! before it starts. Of two leaders, the later one therefore sees the earlier one, and does not
 //! start. It leaves its queue, so it keeps nobody waiting, whatever other IPs it has.
 //!

@@ -59,7 +59,7 @@ impl Restart {
     }
 }
 
-/// The restarts of one supervisor. Another round follows the returned steps, unless they exit.
+/// The restarts of one supervisor. Another round follows the returned duties, unless they exit.
 #[derive(Debug)]
 pub(super) struct Restarts {
     restart: Restart,
@@ -71,7 +71,7 @@ impl Restarts {
         Self { restart, pauses: restart.first_pauses() }
     }
 
-    /// Returns the steps after work that has run and has released its lock.
+    /// Returns the duties after work that has run and has released its lock.
     pub(super) fn after_work(&mut self, outcome: Outcome, ran_for: Duration) -> Vec<Duty> {
         let recovered_after = match self.restart {
             Restart::WithBackoff { grace } => grace + SERVICE_RECOVERED_AFTER,
@@ -99,22 +99,22 @@ impl Restarts {
             return Vec::new();
         }
 
-        let mut steps = Vec::new();
+        let mut duties = Vec::new();
         let mut status = outcome.status;
         if outcome.is_lost {
-            steps.push(Duty::Say(Notice::Lost));
+            duties.push(Duty::Say(Notice::Lost));
             status = HOLD_LOST;
         }
 
         if self.restart == Restart::Never || was_asked || status == SUCCESS {
-            steps.push(Duty::Exit(status));
+            duties.push(Duty::Exit(status));
         } else {
-            steps.extend(self.restart_command(format!("status {status}")));
+            duties.extend(self.restart_command(format!("status {status}")));
         }
-        steps
+        duties
     }
 
-    /// Returns the steps after a round in which the cluster was unavailable. Nothing is held, so a
+    /// Returns the duties after a round in which the cluster was unavailable. Nothing is held, so a
     /// retry is safe whether or not the last request succeeded.
     pub(super) fn after_outage(&mut self, message: String) -> Vec<Duty> {
         let pause = match self.restart {

@@ -1,6 +1,6 @@
-//! Decides each step of a round: qualify, queue, start the work, release the lock, and pause.
+//! Decides each duty of a round: qualify, queue, start the work, release the lock, and pause.
 //!
-//! The caller carries out one [`Duty`] at a time, and passes its result to [`Rounds::step`].
+//! The caller carries out one [`Duty`] at a time, and passes its result to [`Rounds::next_duty`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -105,7 +105,7 @@ pub enum Notice {
 /// The result of a [`Duty`].
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// The step is complete. This is also the first input, unless work runs already.
+    /// The duty is complete. This is also the first input, unless work runs already.
     Done,
     /// All requirements are met.
     Qualified,
@@ -125,7 +125,7 @@ pub enum Input {
     Surveyed(Survey),
     /// The work runs.
     Started,
-    /// `maintenance.rs` has decided to end the supervision. This can interrupt any step.
+    /// `maintenance.rs` has decided to end the supervision. This can interrupt any duty.
     Unmanaged,
     /// The work of an unmanaged service runs, and its lease deadline is enforced again.
     Adopted { was_moved_here: bool },
@@ -135,7 +135,7 @@ pub enum Input {
     Ended(Outcome, Option<StopCause>, Box<Tenure>),
     /// A request has failed with this message, but may succeed later.
     Unavailable(String),
-    /// The step has failed, and a retry would not help.
+    /// The duty has failed, and a retry would not help.
     Failed,
     /// A signal asks this process to exit with this status. No work runs.
     Signalled(u8),
@@ -177,7 +177,7 @@ struct Wait {
 pub struct Rounds {
     settings: Settings,
     restarts: Restarts,
-    /// The steps that follow each other while their result is `Done`. `Qualify` follows the last.
+    /// The duties that follow each other while their result is `Done`. `Qualify` follows the last.
     plan: VecDeque<Duty>,
     wait: Wait,
     started_at: BootInstant,
@@ -209,13 +209,13 @@ impl Rounds {
         self.wait.survey.was_moved_here
     }
 
-    /// Takes the result of the last step, and returns the next step.
-    pub fn step(&mut self, now: BootInstant, input: Input) -> Duty {
+    /// Takes the result of the last duty, and returns the next duty.
+    pub fn next_duty(&mut self, now: BootInstant, input: Input) -> Duty {
         if let Some(plan) = self.plan_after(now, input) {
             self.plan = plan.into();
         }
-        if let Some(step) = self.plan.pop_front() {
-            return step;
+        if let Some(duty) = self.plan.pop_front() {
+            return duty;
         }
 
         self.wait.since.get_or_insert(now);
@@ -318,13 +318,13 @@ impl Rounds {
             return vec![leave()];
         }
 
-        let mut steps = Vec::new();
+        let mut duties = Vec::new();
         if !std::mem::replace(&mut self.is_slow, true) {
-            steps.push(Duty::List(CandidateState::Unfit, TOO_SLOW.into()));
-            steps.push(Duty::Say(Notice::Waiting(TOO_SLOW.into())));
+            duties.push(Duty::List(CandidateState::Unfit, TOO_SLOW.into()));
+            duties.push(Duty::Say(Notice::Waiting(TOO_SLOW.into())));
         }
-        steps.extend([Duty::Sleep(RETRY_PAUSE), Duty::Probe]);
-        steps
+        duties.extend([Duty::Sleep(RETRY_PAUSE), Duty::Probe]);
+        duties
     }
 
     fn unavailable(&mut self, now: BootInstant, message: String) -> Vec<Duty> {
@@ -359,16 +359,16 @@ impl Rounds {
 
         let own_end = own_end.or(self.settings.restart.command_failure(outcome));
         let cause = own_end.or(yielded).or(interruption(outcome));
-        let mut steps = list_end(outcome, cause.as_ref());
-        steps.push(Duty::Release(cause));
-        steps.extend(self.restarts.after_work(outcome, now.since(self.started_at)));
+        let mut duties = list_end(outcome, cause.as_ref());
+        duties.push(Duty::Release(cause));
+        duties.extend(self.restarts.after_work(outcome, now.since(self.started_at)));
 
         // One loss of the virtual IPs may be the Raft leader's fault.
         let mut is_unreliable = !outcome.is_lost && !outcome.has_yielded;
         if tenure.has_lost_addresses {
             let previous = self.lost_addresses_at.replace(now);
             is_unreliable |= previous.is_some_and(|at| now.since(at) < RELAPSE_WITHIN);
-            steps.push(Duty::Sleep(SUCCESSOR_STARTS_WITHIN));
+            duties.push(Duty::Sleep(SUCCESSOR_STARTS_WITHIN));
         }
 
         // Work that fails on this host must not interrupt a healthy one again and again.
@@ -380,7 +380,7 @@ impl Rounds {
         // A candidate that has yielded is still wanted, so its next wait survives a daemon outage
         // from the start. Otherwise a command would exit if the daemon restarts during a pause.
         self.wait = Wait { has_begun: outcome.has_yielded, ..Wait::default() };
-        steps
+        duties
     }
 
     /// Returns the time so far in whole milliseconds, as the API takes it.
@@ -416,7 +416,7 @@ fn interruption(outcome: Outcome) -> Option<StopCause> {
     Some(StopCause { text: cause.to_string(), has_failed: false })
 }
 
-/// Returns the steps that list a host whose work has ended.
+/// Returns the duties that list a host whose work has ended.
 fn list_end(outcome: Outcome, cause: Option<&StopCause>) -> Vec<Duty> {
     let unfit = |text: &str| Duty::List(CandidateState::Unfit, text.to_owned());
     match cause {

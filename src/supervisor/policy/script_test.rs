@@ -95,7 +95,7 @@ impl Host {
                 self.step = Some((step, since));
                 return;
             };
-            self.step = Some((self.rounds.step(now, input), now));
+            self.step = Some((self.rounds.next_duty(now, input), now));
         }
     }
 
@@ -270,7 +270,7 @@ fn start(name: &str, now: BootInstant, option: impl Fn(&str) -> Option<String>) 
         name: name.to_owned(),
         kind,
         faults: Faults::default(),
-        step: Some((rounds.step(now, Input::Done), now)),
+        step: Some((rounds.next_duty(now, Input::Done), now)),
         rounds,
         preference,
         lease: HexId(0),

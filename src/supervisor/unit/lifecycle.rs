@@ -159,7 +159,7 @@ impl Lifecycle {
         }
     }
 
-    /// Returns the next step. Call this until it says to wait.
+    /// Returns the next action. Call this until it says to wait.
     pub fn step(&mut self, now: BootInstant) -> UnitAction {
         if let Some(cause) = &self.end {
             return UnitAction::End(cause.clone());

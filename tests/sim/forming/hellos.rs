@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorumd_base::NodeId;
 use quorumd_engine::bootstrap::{Beginning, Decision, DialError, Greeting};
 use quorumd_engine::split_brain::copies;
-use quorumd_engine::split_brain::replaced::{Facts, Verdict};
+use quorumd_engine::split_brain::replaced::{Facts, VoterVerdict};
 use quorumd_engine::split_brain::rivals::Age;
 use quorumd_engine::split_brain::second::{Declared, DeclaredVerdict};
 use quorumd_engine::wire::{
@@ -214,10 +214,11 @@ impl World {
 
         let verdict = daemon.inquiry.verdict(&facts, time);
         daemon.encounters.reports.testimony = match verdict {
-            Verdict::Serve => None,
-            Verdict::Testify(testimony) | Verdict::Stop(testimony) => Some(testimony),
+            VoterVerdict::Serve => None,
+            VoterVerdict::Testify(testimony) | VoterVerdict::Stop(testimony) => Some(testimony),
         };
-        if matches!(verdict, Verdict::Stop(_)) && !std::mem::replace(&mut volume.is_replaced, true)
+        if matches!(verdict, VoterVerdict::Stop(_))
+            && !std::mem::replace(&mut volume.is_replaced, true)
         {
             self.log(host, "stops serving, because its cluster was replaced");
             self.check_stop(host);
@@ -319,7 +320,7 @@ impl World {
                 let found = if to == from { copies::Daemon::This } else { other };
                 let is_twin = profile.node == hello.profile.node;
                 let verdict = copies::judge(&name, is_twin.then_some(found), &Default::default());
-                if verdict == copies::Verdict::Copy {
+                if verdict == copies::CopyVerdict::Copy {
                     self.check_exit_as_copy(from);
                     self.stop(from);
                     self.report.count("copies exited", 1);

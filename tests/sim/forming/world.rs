@@ -352,7 +352,7 @@ fn voters(named: impl IntoIterator<Item = (NodeId, String)>) -> Membership {
 fn known_peers(volume: &Volume, mode: &StartMode, seeds: &Seeds) -> KnownPeers {
     let own = |state| Profile::new(volume.node, volume.boot, FORMAT, state);
     let Some(genesis) = &volume.genesis else {
-        return KnownPeers::blank(mode.blank_state(seeds, own));
+        return KnownPeers::blank(mode.blank_profile(seeds, own));
     };
     let state = Affiliation::Member {
         cluster: genesis.cluster,

@@ -229,7 +229,7 @@ impl Cluster {
         let host = self.host(node);
         host.supervisor = Process::new(Supervisor::new(host.service.kind));
         host.client.was_renewed = false;
-        host.step = host.rounds.step(local, input);
+        host.step = host.rounds.next_duty(local, input);
         host.step_began = local;
     }
 }

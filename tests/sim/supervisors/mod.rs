@@ -154,7 +154,7 @@ impl Host {
 
         Self {
             service,
-            step: rounds.step(now, Input::Done),
+            step: rounds.next_duty(now, Input::Done),
             rounds,
             step_began: now,
             unmet: None,

@@ -18,7 +18,7 @@ impl Cluster {
         while self.host(node).supervisor.can_run(now) {
             let Some(input) = self.try_step(node) else { return };
             let host = self.host(node);
-            host.step = host.rounds.step(local, input);
+            host.step = host.rounds.next_duty(local, input);
             host.step_began = local;
             host.client.was_renewed = false;
             self.log(|| format!("w{node}: {:?}", self.supervisors.hosts[&node].step));

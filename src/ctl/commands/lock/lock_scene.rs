@@ -49,7 +49,7 @@ pub(crate) fn quorumctl(prefix: &[&str], socket: &Path) -> std::process::Command
 
 /// The daemon's response to a keepalive.
 #[derive(Clone, Copy)]
-pub(crate) enum Promise {
+pub(crate) enum KeepaliveReply {
     /// The time to live and the remaining validity, both in milliseconds.
     Given(u64, u64),
     Silence,
@@ -61,7 +61,7 @@ pub(crate) struct Scene {
     pub(crate) stream: StreamHandle,
     /// The response to the next request for the lock. `None`: the daemon closes the connection.
     next: Arc<Mutex<Option<Reply>>>,
-    pub(crate) promise: Arc<Mutex<Promise>>,
+    pub(crate) promise: Arc<Mutex<KeepaliveReply>>,
     /// The latest possible time of the last lease deadline.
     pub(crate) promised_until: Arc<Mutex<BootInstant>>,
     directory: tempfile::TempDir,
@@ -70,7 +70,7 @@ pub(crate) struct Scene {
 
 /// The initial state of a [`Scene`].
 pub(crate) struct Setup<'a> {
-    pub(crate) promise: Promise,
+    pub(crate) promise: KeepaliveReply,
     /// The arguments of `quorumctl` before `--`.
     pub(crate) line: Vec<&'a str>,
     /// The second message of the daemon about the lock, usually that it is held.
@@ -84,7 +84,7 @@ pub(crate) struct Setup<'a> {
 impl Default for Setup<'_> {
     fn default() -> Self {
         Self {
-            promise: Promise::Given(10_000, 9_000),
+            promise: KeepaliveReply::Given(10_000, 9_000),
             line: vec!["lock", "l a"],
             held: r#"{"state":"held","token":7,"lease":"a1","valid_for_ms":9000}"#,
             prefix: Vec::new(),
@@ -113,7 +113,7 @@ impl Setup<'_> {
 
         let daemon = ScriptedDaemon::start(move |seen| match seen.method.as_str() {
             _ if seen.target.ends_with("/keepalive") => match *given.lock().unwrap() {
-                Promise::Given(ttl, valid) => {
+                KeepaliveReply::Given(ttl, valid) => {
                     *until.lock().unwrap() = BootInstant::now() + Duration::from_millis(valid);
                     Reply::json(
                         200,
@@ -123,7 +123,7 @@ impl Setup<'_> {
                         ),
                     )
                 }
-                Promise::Silence => Reply::Silence,
+                KeepaliveReply::Silence => Reply::Silence,
             },
             "GET" if seen.target.starts_with("/v1/kv/") => {
                 Reply::problem(404, "key_not_found", "no")

@@ -9,7 +9,7 @@ use quorumd_supervisor::exit::{COMMAND_NOT_FOUND, HOLD_LOST};
 use rustix::process::{Signal, kill_process};
 
 use super::lock_scene::{
-    Promise, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running,
+    KeepaliveReply, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running,
 };
 
 #[tokio::test]
@@ -66,14 +66,14 @@ async fn hanging_daemon_stops_the_command_in_time() {
     let script = r#"trap 'echo > "$DIR/asked"' TERM
         echo $$ > "$DIR/command"; while :; do sleep 0.02; done"#;
     let mut scene = Setup {
-        promise: Promise::Given(8_000, 4_000),
+        promise: KeepaliveReply::Given(8_000, 4_000),
         line: vec!["elect", "e"],
         held: r#"{"state":"leader","token":7,"lease":"a1","valid_for_ms":4000}"#,
         ..Setup::default()
     }
     .shell(script);
     let pid = scene.pids(&["command"]).await[0];
-    *scene.promise.lock().unwrap() = Promise::Silence;
+    *scene.promise.lock().unwrap() = KeepaliveReply::Silence;
     let until = *scene.promised_until.lock().unwrap();
     assert_eq!(scene.code().await, i32::from(HOLD_LOST));
     let margin = Duration::from_millis(8_000 / 16);

@@ -12,7 +12,7 @@ use quorumd_supervisor::exit::HOLD_LOST;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::lock_scene::{
-    Promise, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running,
+    KeepaliveReply, STUBBORN_CHILDREN, STUBBORN_CHILDREN_FILES, Scene, Setup, is_running,
 };
 
 const LOST_LINE: &str = r#"{"state":"lost","reason":"revoked"}"#;
@@ -77,7 +77,7 @@ async fn the_command_gets_the_standard_input() {
 /// A stopped `quorumctl` cannot stop its command, but the guard knows the deadline.
 #[tokio::test]
 async fn the_guard_kills_the_command_in_time_if_quorumctl_is_stopped() {
-    let setup = Setup { promise: Promise::Given(8_000, 3_000), ..Setup::default() };
+    let setup = Setup { promise: KeepaliveReply::Given(8_000, 3_000), ..Setup::default() };
     let mut scene = setup.shell(STUBBORN_CHILDREN);
     let pids = scene.pids(&STUBBORN_CHILDREN_FILES).await;
     scene.signal(Signal::STOP);
@@ -86,7 +86,7 @@ async fn the_guard_kills_the_command_in_time_if_quorumctl_is_stopped() {
     let late = BootInstant::now().since(until + Duration::from_millis(8_000 / 16));
     assert!(late.is_zero(), "the command was stopped {late:?} too late");
     scene.until(|| scene.released()).await;
-    *scene.promise.lock().unwrap() = Promise::Silence;
+    *scene.promise.lock().unwrap() = KeepaliveReply::Silence;
     scene.signal(Signal::CONT);
     assert_eq!(scene.code().await, i32::from(HOLD_LOST));
 }

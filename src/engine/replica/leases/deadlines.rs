@@ -175,7 +175,7 @@ impl LeaseDeadlines {
     /// Sets or extends the deadline of a lease. Its grant or keepalive was sent at `since` or
     /// later. Returns the lease if it is no longer at risk.
     pub(crate) fn keep(&mut self, lease: &Lease, since: Instant) -> Vec<LeaseId> {
-        assert!(lease.bind != Bind::Node, "host lease {} must not have a promise", lease.id);
+        assert!(lease.bind != Bind::Node, "host lease {} must not have a deadline", lease.id);
         match self.countdowns.get(&lease.id) {
             Some(countdown) if countdown.ttl == lease.ttl => return self.confirm(lease.id, since),
             // The lease got another time to live, which has also started its time again.
@@ -386,7 +386,8 @@ impl LeaseDeadlines {
     }
 
     fn set_state(&mut self, id: LeaseId, state: DeadlineState) {
-        let countdown = self.countdowns.get_mut(&id).expect("only promises change their state");
+        let countdown =
+            self.countdowns.get_mut(&id).expect("only known deadlines change their state");
         countdown.last_state = state;
         if state == DeadlineState::Lost && countdown.is_bound() {
             self.lost.insert(id);
@@ -401,7 +402,8 @@ impl LeaseDeadlines {
 
     /// Sets when the lease may change its state next.
     fn schedule(&mut self, id: LeaseId, at: Instant) {
-        let countdown = self.countdowns.get_mut(&id).expect("only promises change their state");
+        let countdown =
+            self.countdowns.get_mut(&id).expect("only known deadlines change their state");
         self.due.remove(&(countdown.due, id));
         countdown.due = at;
         self.due.insert((at, id));
@@ -436,11 +438,11 @@ mod tests {
     }
 
     fn state(deadlines: &LeaseDeadlines, id: u64, millis: u64) -> DeadlineState {
-        deadlines.lease_deadline(LeaseId(id), at(millis)).expect("a promise was made").state
+        deadlines.lease_deadline(LeaseId(id), at(millis)).expect("the lease has a deadline").state
     }
 
     #[test]
-    fn a_promise_ends_a_margin_before_the_lease() {
+    fn a_deadline_is_a_margin_before_the_end_of_the_lease() {
         let mut deadlines = LeaseDeadlines::default();
         deadlines.keep(&lease(7, Bind::Connection, Some(1)), at(0));
         assert_eq!(state(&deadlines, 7, 3_999), DeadlineState::Active);
@@ -469,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn earlier_confirmation_does_not_renew_a_promise() {
+    fn earlier_confirmation_does_not_extend_a_deadline() {
         // A host is partitioned while its lock is granted, and the lock expires. When the host is
         // back, its host lease is confirmed before the host has applied the grant.
         let mut deadlines = LeaseDeadlines::default();
@@ -482,10 +484,10 @@ mod tests {
         assert_eq!(state(&deadlines, 8, 17_000), DeadlineState::AtRisk);
     }
 
-    caught_by!(EarlierHostRenewalCounts, earlier_confirmation_does_not_renew_a_promise());
+    caught_by!(EarlierHostRenewalCounts, earlier_confirmation_does_not_extend_a_deadline());
 
     #[test]
-    fn lost_promise_is_final_only_for_a_bound_lease() {
+    fn a_loss_is_final_only_for_a_bound_lease() {
         let mut deadlines = LeaseDeadlines::default();
         deadlines.keep(&lease(7, Bind::Connection, Some(1)), at(0));
         deadlines.keep(&lease(9, Bind::None, None), at(0));
@@ -497,7 +499,7 @@ mod tests {
         assert_eq!(
             deadlines.next_deadline(),
             Some(at(12_000)),
-            "a revived promise has a timer again"
+            "a revived lease has a timer again"
         );
     }
 
@@ -536,16 +538,16 @@ mod tests {
         for id in 100..1_100 {
             assert_eq!(deadlines.confirm(LeaseId(id), at(5_000)), vec![LeaseId(id)]);
         }
-        assert_eq!(deadlines.due.len(), 2_000, "each promise has one timer");
+        assert_eq!(deadlines.due.len(), 2_000, "each deadline has one timer");
     }
 
     #[test]
-    fn an_ended_promise_leaves_nothing_behind() {
+    fn an_ended_lease_leaves_nothing_behind() {
         let mut deadlines = LeaseDeadlines::default();
         let mut long = lease(9, Bind::None, None);
         long.ttl = Span::from_secs(24 * 3_600);
         deadlines.keep(&long, at(0));
-        assert!(deadlines.end(LeaseId(9)), "there was a promise");
+        assert!(deadlines.end(LeaseId(9)), "there was a deadline");
         assert_eq!(deadlines.next_deadline(), None);
     }
 
@@ -555,7 +557,7 @@ mod tests {
         deadlines.keep(&lease(9, Bind::None, None), at(5_000));
         deadlines.confirm(LeaseId(9), at(1_000));
         let lease_deadline =
-            deadlines.lease_deadline(LeaseId(9), at(5_000)).expect("a promise was made");
+            deadlines.lease_deadline(LeaseId(9), at(5_000)).expect("the lease has a deadline");
         assert_eq!(lease_deadline.valid_for, Span::from_millis(7_500));
     }
 
@@ -567,8 +569,8 @@ mod tests {
         short.ttl = Span::from_secs(2);
         deadlines.keep(&short, at(0));
         assert_eq!(deadlines.shortest_bound_ttl(), Some(Span::from_secs(2)));
-        assert!(deadlines.end(LeaseId(8)), "there was a promise");
+        assert!(deadlines.end(LeaseId(8)), "there was a deadline");
         assert_eq!(deadlines.shortest_bound_ttl(), Some(Span::from_secs(8)));
-        assert!(!deadlines.end(LeaseId(8)), "the promise has already ended");
+        assert!(!deadlines.end(LeaseId(8)), "the lease has already ended");
     }
 }

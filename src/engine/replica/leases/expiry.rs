@@ -298,7 +298,7 @@ mod tests {
         assert!(leader.renew(1, 9), "the host is still a member");
         leader.table.set_departed([LeaseId(1)].into(), at(11));
         assert!(!leader.renew(1, 12), "a removed host renews nothing");
-        assert_eq!(leader.overdue(18), NONE, "the promise lasts until 19 s");
+        assert_eq!(leader.overdue(18), NONE, "the holder relies on it until 19 s");
         assert_eq!(leader.overdue(19), [1, 5]);
 
         let mut leader = Leader::default();

@@ -96,7 +96,7 @@ enum Request {
     /// The holder gets its lease, and the lock or a queue entry.
     Acquire,
     RivalAcquires,
-    /// The lock passes from the rival to the waiter.
+    /// The lock passes from the other holder to the waiter.
     RivalLeaves,
     ForcedRevoke,
     AnnounceRestart,

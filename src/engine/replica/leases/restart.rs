@@ -41,7 +41,7 @@ const AGE_AT_STOP_MAX: Span = Span::from_millis(850);
 /// Longest wait for a slow cluster or a slow holder.
 const WAIT_MAX: Span = Span::from_secs(5);
 
-/// The next step of a daemon that was asked to stop.
+/// The next action of a daemon that was asked to stop.
 #[derive(Debug, PartialEq, Eq)]
 pub enum RestartAction {
     /// Submit this announcement, without waiting for its result.

@@ -114,7 +114,7 @@ impl KnownPeers {
         known_peers
     }
 
-    /// Returns what this node claims about itself in a hello.
+    /// Returns this node's profile for a hello.
     pub fn profile(&self) -> Profile {
         self.profile.clone()
     }

@@ -5,8 +5,8 @@
 //! token and all its queues, whatever the other candidates know about maintenance. An election that
 //! had no holder admits no candidate instead.
 //!
-//! The holder itself takes the step that pins its lease. A request to a holder that is dead, or too
-//! old to understand it, therefore cannot prevent a failover.
+//! The holder itself makes the change that pins its lease. A request to a holder that is dead, or
+//! too old to understand it, therefore cannot prevent a failover.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use quorumd_base::{Feature, LeaseId, Maintenance, Revision, Stage, StageChange, 
 use crate::state::machine::Effects;
 use crate::state::{Bind, Outcome, QueueKind, QueueName, Refusal, StateMachine};
 
-/// One step of `unmanage` or `manage`.
+/// One change of stage for `unmanage` or `manage`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManageRequest {
     /// The name of the election.

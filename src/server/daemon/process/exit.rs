@@ -143,7 +143,7 @@ pub(crate) fn report_result(result: Result<(), Failure>) -> ExitCode {
 mod tests {
     use super::{Ended, ExitCode, Failure, HelloRefusal};
 
-    /// `quorumd.service` has `RestartPreventExitStatus=2 3`. The claim of a rollback may be a false
+    /// `quorumd.service` has `RestartPreventExitStatus=2 3`. A report of a rollback may be a false
     /// alarm, so it must not prevent a restart.
     #[test]
     fn rollback_claim_allows_a_restart() {

@@ -292,7 +292,7 @@ impl Issuer {
         }
 
         if let Some(end) = requester.expired {
-            let steady_for = self.keyring.clock_steps.observe(Instant::now(), SystemTime::now());
+            let steady_for = self.keyring.clock_jumps.observe(Instant::now(), SystemTime::now());
             let is_after_outage = !has_leader || steady_for < RETURN_PERIOD.as_duration();
             if !is_after_outage || self.has_newer_certificate(&member.name, end) {
                 return Err(JoinRefusal::NotMember);

@@ -16,7 +16,7 @@ use std::time::Duration;
 use quorumd_base::lock;
 use quorumd_support::os::{create_directories, sync_name};
 
-use super::clock_steps::ClockJumps;
+use super::clock_jumps::ClockJumps;
 use super::rotation::is_former_ca;
 use crate::enroll::state::options::{AuthorityOptions, LiveOptions};
 use crate::node::{Node, NodeStatus};
@@ -57,12 +57,12 @@ pub(crate) struct Keyring {
     /// Keeps others out while `next` is created or removed, or the key replaced.
     files: Mutex<()>,
     /// The steps of the clock by which certificates are dated.
-    pub(super) clock_steps: ClockJumps,
+    pub(super) clock_jumps: ClockJumps,
 }
 
 impl Keyring {
     pub(crate) fn new(options: LiveOptions) -> Self {
-        Self { options, files: Mutex::default(), clock_steps: ClockJumps::new() }
+        Self { options, files: Mutex::default(), clock_jumps: ClockJumps::new() }
     }
 
     /// Reads the key that the configuration names, if it names one.

@@ -2,7 +2,7 @@
 //!
 //! Start at `issuer.rs`, which decides who receives a certificate.
 
-mod clock_steps;
+mod clock_jumps;
 pub(super) mod issuer;
 pub(super) mod keyring;
 pub(super) mod renew;

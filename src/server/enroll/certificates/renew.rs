@@ -41,7 +41,7 @@ const RETRY_PART: u32 = 20;
 /// Renews the certificate whenever it is due and the configuration requests that. Never returns.
 pub(crate) async fn run(node: Node, keyring: Arc<Keyring>, mut live: LiveOptions) {
     loop {
-        keyring.clock_steps.observe(Instant::now(), SystemTime::now());
+        keyring.clock_jumps.observe(Instant::now(), SystemTime::now());
         let options = live.borrow_and_update().clone();
         let (renewal, wait) = match &options.renewed {
             Some(own) => renew_if_due(&node, &keyring, own, &options.roots).await,

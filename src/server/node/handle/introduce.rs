@@ -133,7 +133,7 @@ impl Node {
         Ok(Introduced { node: profile.node })
     }
 
-    /// Like [`introduce`](Self::introduce), but returns the whole claim, and the first key of the
+    /// Like [`introduce`](Self::introduce), but returns the whole profile, and the first key of the
     /// certificate.
     pub(crate) async fn identify(
         &self,

@@ -508,13 +508,13 @@ mod tests {
         let refused = HelloAnswer::Refused(HelloRefusal::RolledBack);
         for by in ["n9", "n9", "n9", "n3", "n2"] {
             let _ = peer_auth.accept_answer(by, &refused);
-            assert!(!has_ended(), "{by} is no voter, or may have read an old claim");
+            assert!(!has_ended(), "{by} is no voter, or may have read an old profile");
         }
         let accepted = HelloAnswer::Accepted { profile: profile(2) };
         assert_eq!(
             peer_auth.accept_answer("n2", &accepted),
             Ok(NodeId(2)),
-            "the fresh claim is good"
+            "the fresh profile is good"
         );
         let _ = peer_auth.accept_answer("n2", &refused);
         assert!(!has_ended(), "n2 has accepted the node since its last rejection");

@@ -1,7 +1,7 @@
 //! Publishes what a starting node waits for.
 
 use quorumd_base::{NodeId, log};
-use quorumd_engine::bootstrap::{Obstacle, StartMode, StartPhase};
+use quorumd_engine::bootstrap::{StartMode, StartObstacle, StartPhase};
 use tokio::sync::watch;
 
 use super::request::Requests;
@@ -64,7 +64,7 @@ impl Starting {
             let is_news = status.phase != phase;
             if is_news {
                 match &phase {
-                    StartPhase::EmptyVoter(error @ Obstacle::OtherSecret(_)) => {
+                    StartPhase::EmptyVoter(error @ StartObstacle::OtherSecret(_)) => {
                         log::error!("{error}")
                     }
                     _ => log::info!("{}", phase.sentence()),

@@ -66,7 +66,7 @@ struct LockRecord {
 }
 
 /// What a daemon has to do about a lock.
-enum Duty {
+enum GrantDuty {
     LookAgain(Span),
     None,
     Release(Box<Operation>),
@@ -102,13 +102,13 @@ impl LockRecord {
         self.earlier_agents.values().copied().chain(self.ends.end()).reduce(End::or_later)
     }
 
-    fn duty(&mut self, daemon: Daemon, lease: &Lease, view: &View, now: Moment) -> Duty {
+    fn duty(&mut self, daemon: Daemon, lease: &Lease, view: &View, now: Moment) -> GrantDuty {
         if self.open_requests > 0 {
-            return Duty::None;
+            return GrantDuty::None;
         }
 
         if let Some(pause) = self.end().and_then(|end| now.pause_before(end)) {
-            return Duty::LookAgain(pause);
+            return GrantDuty::LookAgain(pause);
         }
 
         let queue = self.queue.clone();
@@ -117,20 +117,24 @@ impl LockRecord {
             && lease.may_be_forgone(daemon, generation)
         {
             self.released = self.released.max(generation);
-            return Duty::Release(Box::new(Operation::Forgo { queue, token, generation }));
+            return GrantDuty::Release(Box::new(Operation::Forgo { queue, token, generation }));
         }
 
         let Some(generation) = view.claims.generation_of(daemon, lease.id) else {
             let is_claim_under_way = self.claimed == Some(lease.generation);
-            return if is_claim_under_way { Duty::LookAgain(RETRY_EVERY) } else { Duty::None };
+            return if is_claim_under_way {
+                GrantDuty::LookAgain(RETRY_EVERY)
+            } else {
+                GrantDuty::None
+            };
         };
         if generation == lease.generation && view.claims.has_others(daemon, lease.id, now.instant) {
-            return Duty::LookAgain(LOOK_EVERY);
+            return GrantDuty::LookAgain(LOOK_EVERY);
         }
 
         self.released = self.released.max(generation);
         let has_exited = self.has_exited;
-        Duty::Release(Box::new(Operation::Lapse { queue, token, generation, has_exited }))
+        GrantDuty::Release(Box::new(Operation::Lapse { queue, token, generation, has_exited }))
     }
 }
 
@@ -272,10 +276,10 @@ impl TimedGrants {
         let was_just_sent =
             record.release_sent.is_some_and(|at| now.instant < at + RETRY_BEHIND_EVERY);
         let (pause, release) = match record.duty(self.daemon, lease, view, now) {
-            Duty::LookAgain(pause) => (Some(pause), None),
-            Duty::None => (None, None),
-            Duty::Release(_) if self.is_behind && was_just_sent => (Some(RETRY_EVERY), None),
-            Duty::Release(release) => {
+            GrantDuty::LookAgain(pause) => (Some(pause), None),
+            GrantDuty::None => (None, None),
+            GrantDuty::Release(_) if self.is_behind && was_just_sent => (Some(RETRY_EVERY), None),
+            GrantDuty::Release(release) => {
                 record.release_sent = Some(now.instant);
                 (Some(RETRY_EVERY), Some(*release))
             }

@@ -48,7 +48,7 @@ impl Lease {
 }
 
 #[derive(Clone, Debug)]
-enum Purpose {
+enum TimedKind {
     Acquire(Box<Acquire>, Option<IdempotencyKey>),
     Extend,
     /// Extend the lock by as much as its lease covers.
@@ -70,7 +70,7 @@ pub struct TimedRequest {
     pub arrived: Moment,
     /// The lease among whose open requests `grants.rs` counts this one.
     pub(super) counted_for: Option<LeaseId>,
-    purpose: Purpose,
+    kind: TimedKind,
     length: Span,
     wait_ends: Instant,
     is_offer: bool,
@@ -125,21 +125,21 @@ impl TimedRequest {
         }
 
         let queue = acquire.queue.clone();
-        let purpose = Purpose::Acquire(Box::new(acquire), idempotency);
-        Self { length, wait_ends: arrived.instant + wait, ..Self::with(purpose, queue, arrived) }
+        let kind = TimedKind::Acquire(Box::new(acquire), idempotency);
+        Self { length, wait_ends: arrived.instant + wait, ..Self::with(kind, queue, arrived) }
     }
 
     /// Turns this into a request that extends the lock with this token.
     pub fn extending(self, token: Token) -> Self {
-        Self { purpose: Purpose::Extend, token: Some(token), ..self }
+        Self { kind: TimedKind::Extend, token: Some(token), ..self }
     }
 
     /// Returns the extension for which a keepalive of the lock's lease stands.
     pub fn keepalive(queue: QueueName, token: Token, arrived: Moment) -> Self {
-        Self { token: Some(token), ..Self::with(Purpose::Keepalive, queue, arrived) }
+        Self { token: Some(token), ..Self::with(TimedKind::Keepalive, queue, arrived) }
     }
 
-    fn with(purpose: Purpose, queue: QueueName, arrived: Moment) -> Self {
+    fn with(kind: TimedKind, queue: QueueName, arrived: Moment) -> Self {
         Self {
             worker: None,
             agent: None,
@@ -148,7 +148,7 @@ impl TimedRequest {
             token: None,
             arrived,
             counted_for: None,
-            purpose,
+            kind,
             length: Span::ZERO,
             wait_ends: arrived.instant,
             is_offer: false,
@@ -169,7 +169,7 @@ impl TimedRequest {
 
     /// Returns true if the request extends a lock.
     pub fn is_extension(&self) -> bool {
-        !matches!(self.purpose, Purpose::Acquire(..))
+        !matches!(self.kind, TimedKind::Acquire(..))
     }
 
     /// Returns true if more than [`NEAR_WAITERS_MAX`](super::approach::NEAR_WAITERS_MAX) others
@@ -211,12 +211,12 @@ impl TimedRequest {
 
     /// Returns the generation up to which the entry may be removed if this daemon grants nothing.
     pub(super) fn dispensable_generation(&self, lease: &Lease) -> Option<u64> {
-        match &self.purpose {
+        match &self.kind {
             // A stored lease may lack the key. Its first claim could then be that of a retry
             // through another daemon.
-            Purpose::Acquire(_, Some(_)) if lease.idempotency.is_none() => Some(Claim::NONE_YET),
-            Purpose::Acquire(..) => Some(Claim::FIRST),
-            Purpose::Extend | Purpose::Keepalive => None,
+            TimedKind::Acquire(_, Some(_)) if lease.idempotency.is_none() => Some(Claim::NONE_YET),
+            TimedKind::Acquire(..) => Some(Claim::FIRST),
+            TimedKind::Extend | TimedKind::Keepalive => None,
         }
     }
 
@@ -270,7 +270,7 @@ impl TimedRequest {
         self.reduce_to_offer();
         let granted = if is_first_grant {
             Span::ZERO
-        } else if matches!(self.purpose, Purpose::Keepalive) {
+        } else if matches!(self.kind, TimedKind::Keepalive) {
             lease.ttl
         } else {
             view.claims.granted_ttl(lease, now.instant)
@@ -323,7 +323,7 @@ impl TimedRequest {
 
     /// Enters the queue, also again: a waiter's entry expires while its host is paused or cut off.
     fn enter(&self, machine: &StateMachine, now: Moment) -> TimedAction {
-        let Purpose::Acquire(acquire, key) = &self.purpose else { return TimedAction::NotHeld };
+        let TimedKind::Acquire(acquire, key) = &self.kind else { return TimedAction::NotHeld };
         let may_enter = match (self.token, key) {
             (None, _) => true,
             (Some(_), None) => now.instant < self.wait_ends,

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant, SystemTime};
 use quorumd_base::lock;
 
 /// Certificates are backdated by this much, so a smaller correction does not matter.
-const STEP_MIN: Duration = Duration::from_hours(1);
+const JUMP_MIN: Duration = Duration::from_hours(1);
 
-/// What both clocks showed at the daemon's start, or after the last step.
+/// What both clocks showed at the daemon's start, or after the last jump.
 pub(super) struct ClockJumps(Mutex<(Instant, SystemTime)>);
 
 impl ClockJumps {
@@ -16,13 +16,13 @@ impl ClockJumps {
         Self(Mutex::new((Instant::now(), SystemTime::now())))
     }
 
-    /// Returns the time since the start or the last step. A step counts from the first call after
+    /// Returns the time since the start or the last jump. A jump counts from the first call after
     /// it, so this must be called regularly.
     pub(super) fn observe(&self, now: Instant, wall: SystemTime) -> Duration {
         let mut base = lock(&self.0);
         let expected = base.1 + now.duration_since(base.0);
         let error = wall.duration_since(expected).unwrap_or_else(|behind| behind.duration());
-        if error > STEP_MIN {
+        if error > JUMP_MIN {
             *base = (now, wall);
         }
         now.duration_since(base.0)
