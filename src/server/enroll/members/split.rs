@@ -102,8 +102,8 @@ fn lone_node_reason(dialer: IpAddr, name: &str) -> String {
     format!(
         "{}. So it serves no keys, locks, services or jobs. To make it that member again, remove \
          its configuration and data, and join with a token from `quorumctl token create --replace \
-         {name}`. If the other cluster is gone for good, restore a backup or run \
-         `quorumctl undrain {name}` here",
+         {name}`. If the other cluster is gone for good, restore a backup, or run on this host: \
+         quorumctl undrain {name}",
         describe_dialer(dialer, name),
     )
 }
@@ -113,7 +113,7 @@ fn declared_reason(name: &str) -> String {
         "this cluster has just bootstrapped itself at the addresses of an older one with the same \
          secret. So it serves no keys, locks, services or jobs. Stop its daemons, and mount the \
          old volumes or move the new data away. If the older cluster should go, stop it, and \
-         restore a backup or run `quorumctl undrain {name}` here"
+         restore a backup, or run on this host: quorumctl undrain {name}"
     )
 }
 
@@ -163,8 +163,9 @@ pub(crate) async fn end_split_block(
 
 /// Takes the block out of a record.
 ///
-/// Up to 0.8.0, a node stored a drain of itself with its block, and ended the reason with its name.
-/// That drain goes too, unless it `stays`. No reason of this version ends like that.
+/// Up to 0.8.0, a node stored a drain of itself with its block, and ended the reason with a quoted
+/// command that has its name. That drain goes too, unless it `stays`. No later reason ends like
+/// that.
 pub(crate) fn remove_split_block(record: &mut Drained, stays: impl Fn(&str) -> bool) {
     if let Some(reason) = record.split.take() {
         let is_of_block = |host: &str| reason.ends_with(&format!("`quorumctl undrain {host}`"));
