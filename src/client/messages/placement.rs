@@ -19,6 +19,17 @@ pub struct Drained {
     pub split: Option<String>,
 }
 
+impl Drained {
+    /// Returns true if the block, and no operator, has drained this host. Up to 0.8.0, a node
+    /// stored a drain of itself with its block, and ended the reason with a quoted command that has
+    /// its name. No later reason ends like that.
+    #[doc(hidden)]
+    pub fn is_drained_by_block(&self, host: &str) -> bool {
+        let command = format!("`quorumctl undrain {host}`");
+        self.split.as_ref().is_some_and(|reason| reason.ends_with(&command))
+    }
+}
+
 /// A move in progress. Its key has the lease of `quorumctl move`, and so cannot be left behind.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Move {

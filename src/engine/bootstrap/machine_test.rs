@@ -236,6 +236,7 @@ fn a_stranger_ends_a_request_and_a_learner_takes_none() {
     let ip = [10, 0, 0, 9].into();
     let mut voter = Node::new("b", StartMode::Never);
     voter.0.request(Beginning::Backup, voter.1);
+    assert!(voter.0.missing_for_request().ends_with("d (it has not responded yet)"));
     voter.0.stranger_dialed(ip, voter.1);
     assert_eq!(voter.greet(consent), Decision::Refuse(BootstrapRefusal::Stranger(ip)));
 

@@ -305,7 +305,10 @@ impl Bootstrap {
     pub fn missing_for_request(&self) -> String {
         let (mut consenting, mut objecting, mut missing) = (Vec::new(), Vec::new(), Vec::new());
         for (name, response) in self.responses.current(Instant::ZERO) {
-            let Some(response) = response else { continue };
+            let Some(response) = response else {
+                missing.push((name, "it has not responded yet".to_owned()));
+                continue;
+            };
             let reason = match response {
                 Ok(HelloAnswer::Refused(HelloRefusal::NotReady)) => {
                     objecting.push((name, NOT_READY.to_owned()));
@@ -333,12 +336,9 @@ impl Bootstrap {
         missing.append(&mut objecting);
         missing.sort();
         let missing = Vec::from_iter(missing.iter().map(|(name, why)| format!("{name} ({why})")));
-        if !missing.is_empty() {
-            format!("all voters must be up and empty; waiting for {}", missing.join(", "))
-        } else if self.responses.current(Instant::ZERO).all(|(_, response)| response.is_some()) {
-            "this node is still listening for members of an earlier cluster".to_owned()
-        } else {
-            "not all other voters have responded".to_owned()
+        if missing.is_empty() {
+            return "this node is still listening for members of an earlier cluster".to_owned();
         }
+        format!("all voters must be up and empty; waiting for {}", missing.join(", "))
     }
 }

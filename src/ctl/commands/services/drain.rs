@@ -46,7 +46,8 @@ pub(crate) struct Drain {
 
 #[derive(Args, Debug)]
 #[command(after_help = "\
-This also ends the block of a cluster that reports `split_cluster`.
+In a cluster that reports `split_cluster`, naming a member that is not drained ends the block. Stop
+the other cluster first, or both run every service.
 
 Examples:
   quorumctl undrain web1")]
@@ -331,19 +332,30 @@ impl Undrain {
         let host = &self.host;
         let is_member = client.status().await?.members.iter().any(|member| member.name == *host);
         let change = |drained: &mut Drained| {
+            let before = drained.clone();
+            // A script that drains and undrains a host must not end a block by the way.
             let was_drained = drained.hosts.remove(host).is_some();
-            (was_drained, drained.split.take_if(|_| was_drained || is_member).is_some())
+            if before.is_drained_by_block(host) || (is_member && !was_drained) {
+                drained.split = None;
+            }
+            (before, drained.clone())
         };
-        let (was_drained, was_blocked) = key(client).update(change).await?;
-        if was_blocked {
-            print_note("this cluster is no longer blocked as a second one");
-        } else if !was_drained {
+        let (before, after) = key(client).update(change).await?;
+        if before == after {
             let message =
                 format!("{host:?} is not drained: `quorumctl services` shows the drained hosts");
             return Err(Failure::new(NOT_FOUND, message));
         }
-        until_standbys_return(client, |_, absent| absent == host).await;
-        let line = format!("{host} may run services and jobs again");
+
+        let line = if after.split.is_some() {
+            format!("{host} is undrained, but the cluster is still blocked: see `quorumctl status`")
+        } else {
+            if before.split.is_some() {
+                print_note("this cluster is no longer blocked as a second one");
+            }
+            until_standbys_return(client, |_, absent| absent == host).await;
+            format!("{host} may run services and jobs again")
+        };
         session.output.print(&json!({ "host": host, "drained": false }), line)?;
         Ok(SUCCESS)
     }

@@ -100,10 +100,10 @@ async fn watch_declared(node: &Node) {
 
 fn lone_node_reason(dialer: IpAddr, name: &str) -> String {
     format!(
-        "{}. So it serves no keys, locks, services or jobs. To make it that member again, remove \
-         its configuration and data, and join with a token from `quorumctl token create --replace \
-         {name}`. If the other cluster is gone for good, restore a backup, or run on this host: \
-         quorumctl undrain {name}",
+        "{}. So this node serves no keys, locks, services or jobs. To make it that member again, \
+         remove its configuration and data, and join with a token from `quorumctl token create \
+         --replace {name}` in that cluster. If that cluster is gone for good, restore a backup, or \
+         run on this host: quorumctl undrain {name}",
         describe_dialer(dialer, name),
     )
 }
@@ -161,16 +161,11 @@ pub(crate) async fn end_split_block(
     }
 }
 
-/// Takes the block out of a record.
-///
-/// Up to 0.8.0, a node stored a drain of itself with its block, and ended the reason with a quoted
-/// command that has its name. That drain goes too, unless it `stays`. No later reason ends like
-/// that.
+/// Takes the block out of a record, with a drain that belongs to it unless that `stays`.
 pub(crate) fn remove_split_block(record: &mut Drained, stays: impl Fn(&str) -> bool) {
-    if let Some(reason) = record.split.take() {
-        let is_of_block = |host: &str| reason.ends_with(&format!("`quorumctl undrain {host}`"));
-        record.hosts.retain(|host, _| stays(host) || !is_of_block(host));
-    }
+    let blocked = record.clone();
+    record.hosts.retain(|host, _| stays(host) || !blocked.is_drained_by_block(host));
+    record.split = None;
 }
 
 /// Says that a member of another cluster dials this node, if one does.

@@ -217,6 +217,9 @@ fn a_blocked_cluster_grants_nothing_but_lets_holders_release() {
     }
     send(&format!("DELETE /v1/locks/held?token={token}")).expect(200);
 
+    ctl(node, "drain q1");
+    assert!(ctl(node, "undrain q1").contains("still blocked"));
+    send("POST /v1/locks/held?for=1s").expect(503);
     ctl(node, "undrain q1");
     send("POST /v1/locks/held?for=1s").expect(200);
 }
