@@ -21,7 +21,7 @@ const TIMEOUT: u64 = 2 * SECOND;
 const LOAD_MAX: u64 = 3 * SECOND;
 
 enum Purpose {
-    Bootstrap(Greeting),
+    Bootstrap(Box<Greeting>),
     /// A link with a member.
     Link,
     /// Finds out who is at an address in `voters`.
@@ -101,7 +101,7 @@ impl World {
             Decision::Wait => {
                 for greeting in self.daemon(host).bootstrap.greetings(now) {
                     let hello = self.hello(host, &greeting.name, greeting.own.clone());
-                    self.dial(host, hello, Purpose::Bootstrap(greeting));
+                    self.dial(host, hello, Purpose::Bootstrap(Box::new(greeting)));
                 }
             }
         }
@@ -305,7 +305,7 @@ impl World {
         match (purpose, response) {
             (Purpose::Bootstrap(greeting), response) => {
                 let error = DialError { text: "no response".to_owned(), is_other_ca: false };
-                bootstrap.greeted(greeting, response.ok_or(error));
+                bootstrap.greeted(*greeting, response.ok_or(error));
             }
             (Purpose::Link, _) if is_stranger => _ = encounters.suspects.add(&name, now),
             (Purpose::Listed, Some(HelloAnswer::Rival { profile })) => {
