@@ -1,6 +1,6 @@
 //! Brings a *blank* node, whose data directory is new, into a cluster: it finds one or creates one.
 //!
-//! A cluster is created once, as a [`Genesis`](crate::wire::Genesis) with the incarnation of every
+//! A cluster is created once, as a [`Genesis`] with the incarnation of every
 //! listed member. The creator makes it durable before it sends it to anyone, and the others adopt
 //! it from any node that has it. A member that loses its data returns with a new incarnation, which
 //! the genesis lacks. So it cannot vote twice in one term, and waits until it is added again.
