@@ -386,7 +386,7 @@ impl Bootstrap {
     /// learner that has adopted it need not be asked again, because it dials the voters.
     pub(super) fn contacts(&self) -> BTreeSet<(String, String)> {
         let is_needed = |name: &String| {
-            let must_consent = self.request.is_some() || !self.introduced.contains_key(name);
+            let must_consent = self.may_replace_a_cluster() || !self.introduced.contains_key(name);
             self.signs.members.contains(name) || (must_consent && self.seeds.contains_key(name))
         };
         let all = self.seeds.iter().chain(self.remembered());
