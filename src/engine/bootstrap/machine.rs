@@ -66,7 +66,8 @@ impl Bootstrap {
     /// Creates the blank node `name`, whose hellos say `own`. The identity of a new cluster is
     /// drawn from `rng`, which must be seeded from the kernel's randomness.
     ///
-    /// Panics if the list has no voter or lacks `name`. The configuration was checked before.
+    /// Panics if the node is blank, and the list has no voter or lacks `name`. A member never
+    /// decides here, and may remember no voter but itself.
     pub fn new(
         name: String,
         seeds: Seeds,
@@ -75,8 +76,10 @@ impl Bootstrap {
         rng: Rng,
         now: Instant,
     ) -> Self {
-        assert!(seeds.contains_key(&name), "{name} is not among the listed members");
-        assert!(seeds.values().any(|seed| seed.voter), "no listed member votes");
+        if matches!(own.state, Affiliation::Blank { .. }) {
+            assert!(seeds.contains_key(&name), "{name} is not among the listed members");
+            assert!(seeds.values().any(|seed| seed.voter), "no listed member votes");
+        }
         let mut bootstrap = Self {
             name,
             seeds,

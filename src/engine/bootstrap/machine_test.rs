@@ -194,6 +194,14 @@ fn a_paused_node_has_not_listened() {
 }
 
 #[test]
+fn a_member_may_list_no_voter() {
+    let (seeds, own) = ([seed("a", false)].into(), Profile { state: member_state(), ..blank("a") });
+    let (mode, now) = (StartMode::Unknown, Instant::ZERO);
+    let mut member = Bootstrap::new("a".to_owned(), seeds, mode, own, Rng::new(1), now);
+    assert!(member.greetings(Now { instant: now, wall: WALL }).is_empty());
+}
+
+#[test]
 fn a_copied_data_directory_is_refused() {
     let copied = |name: &str| consent(if name == "d" { "c" } else { name });
     let mut node = Node::new("b", StartMode::New);
